@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def pure_files() -> list[str]:
-    """Return paths relative to the checkout, such as ``discovery/swim.py``."""
+    """Return paths relative to the checkout, such as ``discovery/swim/swim.py``."""
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     modules: list[str] = next(c["source_modules"] for c in contracts if c["type"] == "forbidden")
     return [module.removeprefix("ringcast.").replace(".", "/") + ".py" for module in modules]

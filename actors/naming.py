@@ -42,6 +42,16 @@ BY_VALUE = 32
 MAIN_MODULES = frozenset({"__main__", "__mp_main__"})
 """The module of the script, and its name in a child that multiprocessing has spawned."""
 
+_RELEASED_NAMES = {
+    "ringcast.runtime.flow.dead_letters:DeadLetter": "ringcast.runtime.dead:DeadLetter",
+    "ringcast.runtime.links.authorization:ActorName": "ringcast.runtime.guard:ActorName",
+    "ringcast.runtime.registry.registry:HasEnded": "ringcast.runtime.register:HasEnded",
+    "ringcast.runtime.supervision.supervisor_side:TooManyRestarts": "ringcast.runtime.supervision:TooManyRestarts",
+}
+"""The names of ringcast's own classes in stored data and on the wire, by the place where each class is defined."""
+
+_DEFINED_AT = {released: place for place, released in _RELEASED_NAMES.items()}
+
 _blobs: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 _by_value: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
 
@@ -63,7 +73,8 @@ def wire_name(cls: type, explicit: str | None = None) -> str:
     module = cls.__module__
     if module in MAIN_MODULES:
         module = main_module_name() or module
-    return f"{module}:{cls.__qualname__}"
+    name = f"{module}:{cls.__qualname__}"
+    return _RELEASED_NAMES.get(name, name)
 
 
 def travels_by_value(cls: type) -> bool:
@@ -131,7 +142,7 @@ def class_from_blob(name: str, blob: bytes) -> type:
 
 def find_class(name: str) -> type | None:
     """Return the class of that wire name if its module is imported here (or it came by value)."""
-    module_name, _, qualname = name.partition(":")
+    module_name, _, qualname = _DEFINED_AT.get(name, name).partition(":")
     if "@" in qualname:
         return _by_value.get(name)
     is_main = module_name in MAIN_MODULES or module_name == main_module_name()

@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.hostile_gossip import Memory, damage
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.frames import Frames, framed
-from ringcast.discovery.link import FIRST_FRAME_BYTES_MAX
-from ringcast.discovery.messages import Ack, Envelope
-from ringcast.discovery.preamble import channel_of, preamble
-from ringcast.discovery.seal import START_RANDOM_BYTES, Seal, Unopened, start_of
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.membership import Ack, Envelope
+from ringcast.discovery.transport.frames import Frames, framed
+from ringcast.discovery.transport.link import FIRST_FRAME_BYTES_MAX
+from ringcast.discovery.transport.preamble import channel_of, preamble
+from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, Unopened, start_of
 from ringcast.security.channels import ALPN, LINKS
 from ringcast.security.secret import Secret, new_key
 from ringcast.security.trust import Trust

@@ -41,14 +41,14 @@ import msgpack
 
 from ringcast import Actor, Node, NodeConfig, Seeds, handler, run
 from ringcast.discovery.address import split_address
-from ringcast.discovery.preamble import preamble
-from ringcast.runtime import wire
-from ringcast.runtime.allowance import CLIENT_BATCH
-from ringcast.runtime.callframe import KEY_MAX
-from ringcast.runtime.clientlink import WEIGHED
-from ringcast.runtime.extensions import Code
-from ringcast.runtime.uplink import framed
-from ringcast.runtime.weigh import EXTENSION_VALUES
+from ringcast.discovery.transport.preamble import preamble
+from ringcast.runtime.clients.call_frame import KEY_MAX
+from ringcast.runtime.clients.client_link import WEIGHED
+from ringcast.runtime.clients.uplink import framed
+from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
+from ringcast.runtime.codec.extensions import Code
+from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.transport.peer_limits import CLIENT_BATCH
 from ringcast.security.channels import CLIENTS
 from ringcast.security.credential import Credential, issue
 from ringcast.security.private import write_private

@@ -21,16 +21,16 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.gate import Gate
+from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, MemberLost, MemberSuspected
 from ringcast.discovery.membership import Membership
-from ringcast.discovery.messages import Ack, Envelope
-from ringcast.discovery.multicast import SERVICE_TYPE, Zeroconf
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.membership import Ack, Envelope
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.seal import START_RANDOM_BYTES, Seal, start_of
-from ringcast.discovery.source import Seeds, Source
+from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
+from ringcast.discovery.sources.source import Seeds, Source
+from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of
 from ringcast.security.trust import Trust
 
 __all__ = ["AnnouncementFigures", "GossipFigures", "announcements", "gossip"]

@@ -40,7 +40,7 @@ from rich.table import Table
 
 from ringcast import Actor, Node, Seeds, run
 from ringcast.discovery.address import split_address
-from ringcast.discovery.preamble import preamble
+from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import ALPN, LINKS, MEMBERSHIP
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key

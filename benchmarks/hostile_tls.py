@@ -29,14 +29,14 @@ from rich.table import Table
 
 from ringcast import Actor, CallError, HandshakeRefused, Node, Seeds, run, using
 from ringcast.discovery.address import split_address
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec as MembershipCodec
-from ringcast.discovery.frames import HEAD_BYTES, framed
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages import Envelope, Exchange, Refused
-from ringcast.discovery.preamble import PREAMBLE_BYTES, channel_of, preamble
-from ringcast.runtime import wire
-from ringcast.runtime.codec import Codec
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec as MembershipCodec
+from ringcast.discovery.messages.membership import Envelope, Exchange, Refused
+from ringcast.discovery.transport.frames import HEAD_BYTES, framed
+from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of, preamble
+from ringcast.runtime.codec.codec import Codec
+from ringcast.runtime.transport import frames as wire
 from ringcast.security import streams
 from ringcast.security.authority import Authority, Leaf, OwnKey
 from ringcast.security.channels import ALPN, LINKS, MEMBERSHIP

@@ -28,11 +28,11 @@ from unittest import mock
 
 from benchmarks.namespaces import Host, lan, why_not
 from ringcast import ConfigError, HandshakeRefused, Node, Seeds, Zeroconf, run
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.messages import Envelope, Exchange
-from ringcast.discovery.preamble import preamble
-from ringcast.runtime.connection import Connection
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.membership import Envelope, Exchange
+from ringcast.discovery.transport.preamble import preamble
+from ringcast.runtime.transport.connection import Connection
 from ringcast.security.channels import ALPN
 from ringcast.security.secret import Secret, new_key
 

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from ringcast import Actor, Node, Seeds, run
-from ringcast.discovery.packed import SMALL
-from ringcast.runtime import wire
+from ringcast.discovery.msgpack_check import SMALL
+from ringcast.runtime.transport import frames as wire
 
 from . import page
 from .child import Child, ready

@@ -18,9 +18,9 @@ from typing import Any
 
 from ringcast import Node, Seeds, Unreachable, ViewChanged, run
 from ringcast.actors.naming import wire_name
-from ringcast.discovery.datagrams import Datagrams
-from ringcast.discovery.link import Link
-from ringcast.runtime.ring import key_hash, partition_of
+from ringcast.discovery.partitions.ring import key_hash, partition_of
+from ringcast.discovery.transport.datagrams import Datagrams
+from ringcast.discovery.transport.link import Link
 
 from .counters import Simple
 from .ours import resident_bytes

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 
-from ringcast.discovery.codec import Codec, Rejected
-from ringcast.discovery.gossip import GossipQueue
 from ringcast.discovery.member import View
-from ringcast.discovery.messages import Envelope, Exchange
+from ringcast.discovery.messages.codec import Codec, Rejected
+from ringcast.discovery.messages.membership import Envelope, Exchange
 from ringcast.discovery.profile import LOCAL
+from ringcast.discovery.swim.gossip import GossipQueue
 from tests.properties.test_swim_cluster import Host, Network
 
 __all__ = ["Counted"]

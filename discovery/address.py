@@ -13,8 +13,8 @@ from ipaddress import ip_address
 from ringcast.errors import ConfigError
 from ringcast.values import dataclass
 
-from ..security.saved import unquoted
-from ..security.shown import shown_address
+from ..security.redaction import shown_address
+from ..security.text_files import unquoted
 
 __all__ = [
     "ADDRESS_BYTES_MAX",

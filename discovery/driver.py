@@ -21,11 +21,12 @@ from ringcast.logger import get_logger
 from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
 from .address import is_wildcard, split_address
-from .admission import Admission
-from .claim import Claim
-from .codec import PROTOCOL, Codec, Rejected
-from .datagrams import Datagrams
-from .effects import (
+from .agreement.waiting_reason import Outlook, Patience
+from .lease_gate import boot_time
+from .member import Member, View
+from .messages.claims import Claim
+from .messages.codec import PROTOCOL, Codec, Rejected
+from .messages.effects import (
     Check,
     Depart,
     Effect,
@@ -40,25 +41,24 @@ from .effects import (
     SendUdp,
     Warn,
 )
-from .gate import boot_time
-from .handoff import Open
-from .knock import Knocks, knock, knocker, token_in
-from .link import Ending, Link
-from .links import Links
-from .member import Member, View
-from .messages import Envelope, Exchange, Message, Refused
-from .outlook import Outlook, Patience
+from .messages.membership import Envelope, Exchange, Message, Refused
+from .options import Callbacks, Setup
 from .participant import Participant
-from .port import Port
+from .partitions.handoff import Open
+from .partitions.table import Share
 from .profile import Profile
-from .recorder import Recorder
-from .seal import Seal, Unopened
-from .setup import Callbacks, Setup
-from .share import Share
-from .sockets import Bound
-from .source import Announcement, Source
-from .sources import Sources
-from .strangers import Strangers
+from .sources.source import Announcement, Source
+from .sources.sources import Sources
+from .storage.recorder import Recorder
+from .transport.admission import Admission
+from .transport.datagrams import Datagrams
+from .transport.knock import Knocks, knock, knocker, token_in
+from .transport.link import Ending, Link
+from .transport.links import Links
+from .transport.listener import Port
+from .transport.seal import Seal, Unopened
+from .transport.sockets import Bound
+from .transport.stranger_log import Strangers
 
 __all__ = ["Driver"]
 

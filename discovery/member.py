@@ -23,7 +23,7 @@ from typing import TypeAlias
 
 from ringcast.values import dataclass
 
-from ..security.ownid import is_own_id
+from ..security.signed_id import is_own_id
 
 __all__ = [
     "KEY_BYTES",

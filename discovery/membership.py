@@ -24,24 +24,24 @@ from ringcast.logger import get_logger, load
 
 from ..security.trust import Trust
 from .address import is_loopback
-from .admission import Admission
-from .agreement_messages import Charter
-from .applicant import Founding
-from .archive import Archive
-from .codec import ID_BYTES_MAX
+from .agreement.joining import Founding
+from .agreement.waiting_reason import Outlook
 from .driver import Driver
-from .effects import Record
-from .gate import Gate
-from .handoff import Open, Shares
+from .lease_gate import Gate
 from .member import Event, Member, View
-from .outlook import Outlook
+from .messages.agreement import Charter
+from .messages.codec import ID_BYTES_MAX
+from .messages.effects import Record
+from .options import Callbacks, Setup
+from .partitions.handoff import Open, Shares
+from .partitions.table import Share
 from .profile import Profile
-from .seal import START_RANDOM_BYTES, Seal, start_of
-from .setup import Callbacks, Setup
-from .share import Share
-from .sockets import advertised_address, bind
-from .source import Source
+from .sources.source import Source
+from .storage.archive import Archive
 from .threads import LoopThread
+from .transport.admission import Admission
+from .transport.seal import START_RANDOM_BYTES, Seal, start_of
+from .transport.sockets import advertised_address, bind
 
 __all__ = ["Membership"]
 

@@ -13,13 +13,16 @@ import random
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 
-from .agreement import Agreement
-from .agreement_messages import Apply, Charter, Hello, Meet
-from .applicant import Founding
-from .claim import Claim, Status
-from .contacts import Contacts
-from .contests import Contests
-from .effects import (
+from .agreement.agreement import Agreement
+from .agreement.duplicate_id import Namesake
+from .agreement.id_conflicts import Contests
+from .agreement.joining import Founding
+from .agreement.quorum import voters_of
+from .agreement.waiting_reason import Outlook
+from .member import Identity, Member, MemberLost, MemberSuspected, View
+from .messages.agreement import Apply, Charter, Hello, Meet
+from .messages.claims import Claim, Status
+from .messages.effects import (
     Changed,
     Dial,
     Effect,
@@ -32,15 +35,12 @@ from .effects import (
     Send,
     Warn,
 )
-from .handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
-from .member import Identity, Member, MemberLost, MemberSuspected, View
-from .messages import DatagramMessage, Envelope, Exchange, Message, Refused
-from .namesake import Namesake
-from .outlook import Outlook
+from .messages.membership import DatagramMessage, Envelope, Exchange, Message, Refused
+from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
+from .partitions.table import Share
 from .profile import Profile
-from .quorum import voters_of
-from .share import Share
-from .swim import Swim
+from .sources.contacts import Contacts
+from .swim.swim import Swim
 
 __all__ = ["Participant"]
 

@@ -26,7 +26,6 @@ from .actors.supervision import (
 )
 from .actors.supervisor import ChildSpec, Supervisor
 from .actors.verbs import broadcast, submit, tell, using, watching
-from .discovery.dns import Dns
 from .discovery.member import (
     Event,
     LeaseLost,
@@ -39,8 +38,9 @@ from .discovery.member import (
     View,
     ViewChanged,
 )
-from .discovery.multicast import Zeroconf
-from .discovery.source import Seeds
+from .discovery.sources.dns import Dns
+from .discovery.sources.multicast import Zeroconf
+from .discovery.sources.source import Seeds
 from .errors import (
     EXECUTED,
     MAYBE_EXECUTED,
@@ -66,11 +66,11 @@ from .errors import (
     VersionConflict,
     WrongArguments,
 )
-from .runtime.client import Client
+from .runtime.clients.client import Client
 from .runtime.config import NodeConfig
-from .runtime.dead import DeadLetter
-from .runtime.guard import ActorName, Authorize
-from .runtime.node import Node
+from .runtime.flow.dead_letters import DeadLetter
+from .runtime.links.authorization import ActorName, Authorize
+from .runtime.node.node import Node
 from .runtime.run import run
 from .security.credential import Credential
 from .security.identity import Identity

@@ -72,7 +72,7 @@ def pytest_runtest_teardown() -> Generator[None, None, None]:
     finally:
         state = Path(os.environ.get(_FOLDER, ""), "state")
         if os.environ.get(_FOLDER) and state.is_dir():
-            from .runtime.fileslots import is_used
+            from .runtime.durable.file_locks import is_used
 
             with contextlib.suppress(OSError):  # a process that stands still has them: the next test looks again
                 if not any(is_used(store) for store in state.glob("*.db")):

@@ -33,12 +33,12 @@ from .actors.props import Props
 from .actors.ref import require_ref
 from .actors.supervision import PERMANENT, Restart
 from .discovery.member import Event, Member, View
-from .runtime.dead import DeadLetters
-from .runtime.node import Node
+from .runtime.flow.dead_letters import DeadLetters
+from .runtime.node.node import Node
 from .runtime.simulation import Network, ProcessGone, Quality, Simulation, Stalled
-from .runtime.simulation.borrowed import Borrowed, BorrowedStream
-from .runtime.simulation.checkers import OneViewPerNumber
+from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.simulation import LIMIT
+from .runtime.simulation.story_refs import Borrowed, BorrowedStream
 from .security.variables import variable
 
 __all__ = [

@@ -34,9 +34,9 @@ from .contexts import client_side
 from .identity import CLIENT, NAME_MAX, NODE, PATTERNS_MAX, Identity, Role, fingerprint, identity_of
 from .keys import discovery_tag, gossip_key
 from .leaf import Leaf
-from .ownid import is_own_id
 from .private import read_private
 from .secret import Secret
+from .signed_id import is_own_id
 
 __all__ = ["OLDER_COUNTS", "Credential", "asked_for", "is_credential", "issue", "without"]
 

@@ -23,9 +23,9 @@ from .identity import CLIENT, NODE, Identity, fingerprint, identity_of
 from .keys import discovery_tag, gossip_key
 from .leaf import Leaf
 from .private import path_of, read_private
-from .saved import said
+from .redaction import holds_secret, shown
 from .secret import Key, Secret
-from .shown import holds_secret, shown
+from .text_files import said
 
 if TYPE_CHECKING:
     from .authority import OwnKey

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from ringcast.errors import ConfigError
 
-from .saved import said
-from .shown import holds_secret
+from .redaction import holds_secret
+from .text_files import said
 
 __all__ = ["INSTEAD", "create_private", "path_of", "read_private", "user_data", "usual_data", "write_private"]
 

@@ -35,7 +35,7 @@ from ringcast.values import dataclass
 
 from .keys import key_id
 from .private import create_private, path_of, read_private, user_data
-from .saved import said, unquoted
+from .text_files import said, unquoted
 from .variables import variable
 
 __all__ = ["Key", "Secret", "Where", "find_secret", "new_key", "take_secret"]

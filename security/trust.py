@@ -28,8 +28,8 @@ from .contexts import client_side, server_side
 from .credential import Credential, asked_for, is_credential, without
 from .identity import CLIENT, NODE, Identity, identity_of
 from .material import Certificates, FromCertificates, FromCredential, FromSecret, Material, Origin
-from .ownid import is_own_id
 from .secret import Where, find_secret
+from .signed_id import is_own_id
 
 __all__ = ["LEEWAY", "Trust", "admitted", "explained", "has_expired"]
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from .saved import unquoted
+from .text_files import unquoted
 
 __all__ = ["variable"]
 

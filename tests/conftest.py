@@ -16,7 +16,7 @@ import pytest
 from hypothesis import settings
 
 from ringcast.logger import load
-from ringcast.runtime.logs import set_up_logs
+from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
 
 settings.register_profile("ringcast", deadline=None)  # how long an example takes says how busy the machine is

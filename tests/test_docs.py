@@ -20,8 +20,8 @@ from pathlib import Path
 import pytest
 
 from ringcast import Actor, Certificates, Client, Node, NodeConfig, Seeds
-from ringcast.discovery.codec import Rejected
-from ringcast.discovery.seal import Unopened
+from ringcast.discovery.messages.codec import Rejected
+from ringcast.discovery.transport.seal import Unopened
 from ringcast.security.secret import Secret, new_key
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -278,7 +278,7 @@ def test_counts_that_the_security_page_names_exist() -> None:
 
 @pytest.mark.parametrize("page", sorted(p.name for p in DOCS.glob("*.md")))
 def test_files_and_methods_that_a_page_names_exist(page: str) -> None:
-    """Pages name code as `runtime/router.py` and `Router.ask`: both must be there."""
+    """Pages name code as `runtime/routing/router.py` and `Router.ask`: both must be there."""
     text = (DOCS / page).read_text()
     files = re.findall(r"`((?:actors|discovery|runtime|security|ringcast)/\w+\.py)`", text)
     assert [file for file in files if not (ROOT / file).is_file()] == []

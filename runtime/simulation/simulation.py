@@ -29,18 +29,18 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol, TypeVar
 
-from ...discovery.council import Council
+from ...discovery.agreement.lineage import Council
+from ...discovery.agreement.quorum import is_quorum
 from ...discovery.member import View
+from ...discovery.partitions.table import PARTITIONS
 from ...discovery.profile import LAN, Profile
-from ...discovery.quorum import is_quorum
-from ...discovery.share import PARTITIONS
 from ...security.secret import Key, Secret
-from ..cell import Cell
-from ..node import Node
+from ..activation.cell import Cell
+from ..node.node import Node
 from ..stores import MemoryStore
 from . import substitutes
-from .air import Air, Ether
 from .machine import Clock, Machine, Process, ProcessGone, silence
+from .multicast import Air, Ether
 from .network import Network
 from .world import World
 

@@ -29,14 +29,15 @@ import structlog
 from ringcast import logger
 
 from ...actors.actor import defined_modules
-from ...discovery import archive, membership
-from ...discovery.disk import Folder
+from ...discovery import membership
+from ...discovery.partitions.table import Share
 from ...discovery.profile import Profile
-from ...discovery.share import Share
+from ...discovery.storage import archive
+from ...discovery.storage.disk import Folder
 from ...discovery.threads import LoopThread, TickThread
 from ...security import authority
 from ..config import PROFILES
-from ..logs import set_up_logs
+from ..logs.setup import set_up_logs
 from ..stores import sqlite
 from .disk import VirtualFolder
 from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread

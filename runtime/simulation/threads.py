@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
-from ...discovery.share import PARTITIONS, Share
+from ...discovery.partitions.table import PARTITIONS, Share
 from .loop import VirtualLoop
 from .world import World
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Any
 
-from ..runner import swap_task
+from ..activation.runner import swap_task
 from .trace import Trace
 
 if TYPE_CHECKING:

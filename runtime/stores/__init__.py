@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from .address import store_at
 from .commit import commit
+from .interfaces import Claim, Claimed, Outcome, PromptStore, Reply, Store, Told, Write, Written
 from .memory import MemoryStore
-from .port import Claim, Claimed, Outcome, PromptStore, Reply, Store, Told, Write, Written
 
 __all__ = [
     "Claim",

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 from ringcast.errors import ConfigError
 
+from .interfaces import Store
 from .memory import MemoryStore
-from .port import Store
 from .url import Url
 
 __all__ = ["TAKES", "store_at"]

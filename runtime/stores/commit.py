@@ -8,7 +8,7 @@ from time import monotonic
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, StaleActivation, StoreError, VersionConflict
 
-from .port import Outcome, Store, Write, Written
+from .interfaces import Outcome, Store, Write, Written
 
 __all__ = ["commit"]
 

@@ -7,7 +7,7 @@ import os
 import uuid
 from dataclasses import dataclass, field
 
-from .port import COMMITTED, FENCED, Claim, Claimed, Write, Written
+from .interfaces import COMMITTED, FENCED, Claim, Claimed, Write, Written
 
 __all__ = ["MemoryStore"]
 

@@ -37,8 +37,8 @@ from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
 from .connections import Connections
-from .group import Grouped
-from .port import (
+from .group_commit import Grouped
+from .interfaces import (
     COMMITTED,
     FENCED,
     Claim,
@@ -50,9 +50,9 @@ from .port import (
     came_back_as_another,
     came_back_older,
 )
-from .postgresqladdress import PostgreSQLAddress
-from .postgresqlserver import FAILURES, SILENCE, PostgreSQLServer, Verdict, verdict
-from .postgresqltables import DURABLY, doubts, prepare
+from .postgresql_address import PostgreSQLAddress
+from .postgresql_server import FAILURES, SILENCE, PostgreSQLServer, Verdict, verdict
+from .postgresql_tables import DURABLY, doubts, prepare
 
 __all__ = ["PostgreSQLStore"]
 

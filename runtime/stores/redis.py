@@ -38,8 +38,8 @@ from redis.exceptions import BusyLoadingError, ReadOnlyError, RedisError, Respon
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
-from . import redisscripts as scripts
-from .port import (
+from . import redis_scripts as scripts
+from .interfaces import (
     COMMITTED,
     FENCED,
     Claim,
@@ -51,7 +51,7 @@ from .port import (
     came_back_as_another,
     came_back_older,
 )
-from .redisserver import advice, cannot, is_read_only, loses, told_by_info, wrong
+from .redis_server import advice, cannot, is_read_only, loses, told_by_info, wrong
 
 __all__ = ["RedisStore"]
 

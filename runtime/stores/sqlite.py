@@ -31,10 +31,10 @@ from typing import Any, TypeVar
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from .haste import Haste
-from .port import Claim, Claimed, Told, Write, Written, settle
-from .sqlitefile import CHECKPOINT, SQLiteFile
-from .sqlitejobs import Answer, Job, claiming, due, prune, replying, store_id, writing
+from .commit_pace import Haste
+from .interfaces import Claim, Claimed, Told, Write, Written, settle
+from .sqlite_file import CHECKPOINT, SQLiteFile
+from .sqlite_jobs import Answer, Job, claiming, due, prune, replying, store_id, writing
 
 __all__ = ["SQLiteStore"]
 

@@ -15,12 +15,11 @@ import numpy as np
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ringcast.discovery.agreement_messages import Accept, Apply, Ballot, Charter, Hello, Meet, Promised, Renew, Vote
-from ringcast.discovery.claim import Claim, Status
-from ringcast.discovery.codec import Codec as MembershipCodec
-from ringcast.discovery.handoff import Drained
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages import (
+from ringcast.discovery.messages.agreement import Accept, Apply, Ballot, Charter, Hello, Meet, Promised, Renew, Vote
+from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.codec import Codec as MembershipCodec
+from ringcast.discovery.messages.membership import (
     Ack,
     Envelope,
     Exchange,
@@ -30,11 +29,12 @@ from ringcast.discovery.messages import (
     PingRequest,
     Refused,
 )
-from ringcast.discovery.preamble import preamble
-from ringcast.discovery.seal import Seal
-from ringcast.runtime import wire
-from ringcast.runtime.codec import MEMBERS
-from ringcast.runtime.extensions import Code
+from ringcast.discovery.partitions.handoff import Drained
+from ringcast.discovery.transport.preamble import preamble
+from ringcast.discovery.transport.seal import Seal
+from ringcast.runtime.codec.codec import MEMBERS
+from ringcast.runtime.codec.extensions import Code
+from ringcast.runtime.transport import frames as wire
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key
 from tests.fuzz.targets import CLUSTER, codec_of

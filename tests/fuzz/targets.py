@@ -15,20 +15,21 @@ from typing import Any
 from msgpack import UnpackException  # pyright: ignore[reportMissingTypeStubs]
 
 from ringcast import Actor, CodecError, HandshakeRefused, Node, NodeConfig
-from ringcast.discovery.codec import Codec as MembershipCodec
-from ringcast.discovery.frames import Frames
-from ringcast.discovery.knock import token_in
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.packed import look_through
-from ringcast.discovery.preamble import PREAMBLE_BYTES, channel_of
-from ringcast.discovery.seal import Seal
-from ringcast.runtime import callframe, control
-from ringcast.runtime.allowance import Bounds, client_bounds
-from ringcast.runtime.behalf import Seals
-from ringcast.runtime.codec import MEMBERS, Codec
-from ringcast.runtime.connection import Connection, hello_of
-from ringcast.runtime.weigh import weigh
-from ringcast.runtime.wire import HEAD, PIECE_BIT, PIECE_HEAD
+from ringcast.discovery.messages.codec import Codec as MembershipCodec
+from ringcast.discovery.msgpack_check import look_through
+from ringcast.discovery.transport.frames import Frames
+from ringcast.discovery.transport.knock import token_in
+from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of
+from ringcast.discovery.transport.seal import Seal
+from ringcast.runtime.clients import call_frame as callframe
+from ringcast.runtime.codec.codec import MEMBERS, Codec
+from ringcast.runtime.codec.decoded_size import weigh
+from ringcast.runtime.links.sealed_calls import Seals
+from ringcast.runtime.node import control
+from ringcast.runtime.transport.connection import Connection, hello_of
+from ringcast.runtime.transport.frames import HEAD, PIECE_BIT, PIECE_HEAD
+from ringcast.runtime.transport.peer_limits import Bounds, client_bounds
 from ringcast.security.identity import identity_of
 from tests.fuzz.wires import ECHO, Wire, defined
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgpack
 
-from ringcast.runtime.wire import DEFINE, HEAD
+from ringcast.runtime.transport.frames import DEFINE, HEAD
 
 _msgpack: Any = msgpack  # it has no types
 

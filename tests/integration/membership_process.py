@@ -10,12 +10,12 @@ import argparse
 import asyncio
 import os
 
-from ringcast.discovery.archive import Archive
-from ringcast.discovery.disk import Folder
-from ringcast.discovery.gate import Gate
+from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.membership import Membership
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.source import Seeds
+from ringcast.discovery.sources.source import Seeds
+from ringcast.discovery.storage.archive import Archive
+from ringcast.discovery.storage.disk import Folder
 from ringcast.errors import ConfigError
 from ringcast.security.trust import Trust
 

@@ -12,15 +12,15 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from pathlib import Path
 from typing import TypeVar
 
-from ringcast.discovery.archive import Archive
-from ringcast.discovery.gate import Gate
-from ringcast.discovery.handoff import Open
+from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.membership import Membership
-from ringcast.discovery.preamble import preamble
+from ringcast.discovery.partitions.handoff import Open
+from ringcast.discovery.partitions.table import PARTITIONS
 from ringcast.discovery.profile import LOCAL, Profile
-from ringcast.discovery.share import PARTITIONS
-from ringcast.discovery.source import Source
+from ringcast.discovery.sources.source import Source
+from ringcast.discovery.storage.archive import Archive
+from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import MEMBERSHIP
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust

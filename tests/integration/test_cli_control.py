@@ -15,12 +15,12 @@ import pytest
 
 from ringcast import Actor, Labels, LeastLoaded, Node, NodeConfig, Seeds, props
 from ringcast.discovery.address import split_address
-from ringcast.discovery.preamble import preamble
-from ringcast.runtime import control
-from ringcast.runtime.control import MAX_REQUEST, framed, opened
-from ringcast.runtime.examination import Datagrams, try_datagrams
-from ringcast.runtime.inquiry import Inquiry, NoAnswerError
-from ringcast.runtime.ring import Key
+from ringcast.discovery.partitions.ring import Key
+from ringcast.discovery.transport.preamble import preamble
+from ringcast.runtime.cli.inquiry import Inquiry, NoAnswerError
+from ringcast.runtime.cli.probes import Datagrams, try_datagrams
+from ringcast.runtime.node import control
+from ringcast.runtime.node.control import MAX_REQUEST, framed, opened
 from ringcast.security.channels import ALPN, CONTROL, LINKS
 from ringcast.security.credential import issue
 from ringcast.security.identity import CLIENT, NODE

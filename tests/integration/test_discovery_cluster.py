@@ -15,15 +15,15 @@ from typing import Any
 import pytest
 import structlog
 
-from ringcast.discovery.agreement_messages import Decided
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.datagrams import Datagrams
-from ringcast.discovery.dns import Dns
 from ringcast.discovery.member import MemberLeft, MemberLost, View
-from ringcast.discovery.messages import Envelope
-from ringcast.discovery.multicast import Zeroconf
+from ringcast.discovery.messages.agreement import Decided
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.membership import Envelope
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.source import Seeds
+from ringcast.discovery.sources.dns import Dns
+from ringcast.discovery.sources.multicast import Zeroconf
+from ringcast.discovery.sources.source import Seeds
+from ringcast.discovery.transport.datagrams import Datagrams
 from ringcast.errors import ConfigError, HandshakeRefused
 from tests.integration.memberships import (
     CLASS,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.chaos.saves import left_by
-from ringcast.runtime import routes
+from ringcast.runtime.routing import routes
 
 
 async def test_an_idle_actor_leaves_little_and_is_back_with_one_claim(monkeypatch: pytest.MonkeyPatch) -> None:

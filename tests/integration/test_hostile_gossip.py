@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from benchmarks.hostile_gossip import Victim, announcements, gossip
-from ringcast.discovery.source import Seeds
+from ringcast.discovery.sources.source import Seeds
 
 
 async def test_damaged_and_repeated_datagrams_are_refused_also_after_a_restart() -> None:

@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 import structlog
 
-from ringcast.discovery.archive import Archive
-from ringcast.discovery.disk import Folder
 from ringcast.discovery.driver import Driver
-from ringcast.discovery.link import Link
 from ringcast.discovery.member import MemberLeft, MemberLost, MemberSuspected, View
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.record import decode_record
-from ringcast.discovery.source import Announcement, Seeds
+from ringcast.discovery.sources.source import Announcement, Seeds
+from ringcast.discovery.storage.archive import Archive
+from ringcast.discovery.storage.disk import Folder
+from ringcast.discovery.storage.record import decode_record
+from ringcast.discovery.transport.link import Link
 from ringcast.errors import ConfigError
 from ringcast.runtime.simulation.disk import VirtualDisk
 from tests.integration.memberships import Recorder, child, free_addresses, started, trust_of

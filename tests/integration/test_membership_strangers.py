@@ -15,15 +15,15 @@ from pathlib import Path
 import pytest
 import structlog
 
-from ringcast.discovery.agreement_messages import Hello
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.frames import HEAD_BYTES, framed
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages import Envelope, Exchange, Gossip, Message
-from ringcast.discovery.preamble import preamble
-from ringcast.discovery.sockets import connected
-from ringcast.discovery.source import Announcement, Seeds
+from ringcast.discovery.messages.agreement import Hello
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.membership import Envelope, Exchange, Gossip, Message
+from ringcast.discovery.sources.source import Announcement, Seeds
+from ringcast.discovery.transport.frames import HEAD_BYTES, framed
+from ringcast.discovery.transport.preamble import preamble
+from ringcast.discovery.transport.sockets import connected
 from ringcast.errors import HandshakeRefused
 from ringcast.security.channels import LINKS, MEMBERSHIP
 from ringcast.security.private import write_private

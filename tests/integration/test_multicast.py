@@ -12,9 +12,9 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 import pytest
 
 from benchmarks.hostile_gossip import MDNS, announcement, multicaster, packet, record, wire_name
-from ringcast.discovery import multicast
-from ringcast.discovery.multicast import SERVICE_TYPE, Zeroconf
-from ringcast.discovery.source import Announcement
+from ringcast.discovery.sources import multicast
+from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
+from ringcast.discovery.sources.source import Announcement
 
 LIMIT = 20.0
 OURS, OTHERS, NEW = "0a" * 16, "0b" * 16, "0c" * 16

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from ringcast import Node, Seeds
-from ringcast.discovery.archive import Archive
-from ringcast.discovery.disk import Folder
-from ringcast.discovery.effects import Record
 from ringcast.discovery.member import Member, View
+from ringcast.discovery.messages.effects import Record
+from ringcast.discovery.storage.archive import Archive
+from ringcast.discovery.storage.disk import Folder
 from ringcast.errors import NodeStopped
-from ringcast.runtime.inquiry import Inquiry, NoAnswerError
+from ringcast.runtime.cli.inquiry import Inquiry, NoAnswerError
 from ringcast.security.material import FromSecret
 from ringcast.security.secret import Secret, new_key
 from ringcast.security.trust import Trust

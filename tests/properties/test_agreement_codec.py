@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringcast.discovery.agreement_codec import AGREEMENT_KINDS, pack_agreement, unpack_agreement
-from ringcast.discovery.agreement_messages import Ballot, Charter, Denial, Vote
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.fields import array_of, pack_member, unpack_member
-from ringcast.discovery.handoff import Drained
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages import Envelope
+from ringcast.discovery.messages.agreement import Ballot, Charter, Denial, Vote
+from ringcast.discovery.messages.agreement_codec import AGREEMENT_KINDS, pack_agreement, unpack_agreement
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.fields import array_of, pack_member, unpack_member
+from ringcast.discovery.messages.membership import Envelope
+from ringcast.discovery.partitions.handoff import Drained
 
 numbers = st.integers(0, (1 << 63) - 1)
 ids = st.sampled_from(["a", "node-7", "ключ", "x" * 100])

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringcast.errors import CodecError
-from ringcast.runtime.codec import Codec
+from ringcast.runtime.codec.codec import Codec
 
 
 class Kind(enum.Enum):

@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Backoff, OneForAll, OneForOne, Restart, RestForOne
 from ringcast.actors.supervision import Strategy
-from ringcast.runtime.directives import Closed, Directive, End, Escalate, Ready, Start, Stop
-from ringcast.runtime.family import Family
+from ringcast.runtime.supervision.children import Family
+from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Ready, Start, Stop
 
 AT_ONCE = Backoff(first=0.0, limit=0.0, jitter=0.0)
 STRATEGIES: list[type[Strategy]] = [OneForOne, OneForAll, RestForOne]

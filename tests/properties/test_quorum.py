@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ringcast.discovery.agreement.quorum import is_full, is_small, lease_quorum, voters_of
 from ringcast.discovery.member import Identity, Member, View
-from ringcast.discovery.quorum import is_full, is_small, lease_quorum, voters_of
 
 sizes = st.integers(1, 9)
 

@@ -7,9 +7,9 @@ import random
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ringcast.runtime.copies import COPIES
-from ringcast.runtime.keeper import Claimed, Gone
-from ringcast.runtime.rows import RowId
+from ringcast.runtime.registry.leader import Claimed, Gone
+from ringcast.runtime.registry.replicas import COPIES
+from ringcast.runtime.registry.rows import RowId
 from tests.unit.runtime.keepers import World, a_row, view
 
 FIVE = ("a", "b", "c", "d", "e")

@@ -14,9 +14,21 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from ringcast.discovery.applicant import Founding
-from ringcast.discovery.codec import Codec
-from ringcast.discovery.effects import (
+from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.agreement.quorum import is_quorum
+from ringcast.discovery.member import (
+    KEY_BYTES,
+    Event,
+    Identity,
+    Member,
+    MemberJoined,
+    MemberLeft,
+    MemberLost,
+    MemberSuspected,
+    View,
+)
+from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.effects import (
     Check,
     Depart,
     Effect,
@@ -30,24 +42,12 @@ from ringcast.discovery.effects import (
     SendUdp,
     Warn,
 )
-from ringcast.discovery.handoff import Open
-from ringcast.discovery.member import (
-    KEY_BYTES,
-    Event,
-    Identity,
-    Member,
-    MemberJoined,
-    MemberLeft,
-    MemberLost,
-    MemberSuspected,
-    View,
-)
-from ringcast.discovery.messages import Envelope, Exchange
+from ringcast.discovery.messages.membership import Envelope, Exchange
 from ringcast.discovery.participant import Participant
+from ringcast.discovery.partitions.handoff import Open
+from ringcast.discovery.partitions.table import PARTITIONS, Share, bits_of
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.quorum import is_quorum
-from ringcast.discovery.seal import START_RANDOM_BYTES, Seal, Unopened, start_of
-from ringcast.discovery.share import PARTITIONS, Share, bits_of
+from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, Unopened, start_of
 
 MemberEvent = MemberJoined | MemberLeft | MemberLost | MemberSuspected
 

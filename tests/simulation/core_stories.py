@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ringcast.discovery.applicant import Founding
+from ringcast.discovery.agreement.joining import Founding
 from tests.simulation.world import World
 
 RECOVERY_SECONDS = 10.0

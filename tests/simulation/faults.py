@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ringcast.runtime.simulation import Quality, Simulation
-from ringcast.runtime.simulation.rows import SimulatedStore, Weather
+from ringcast.runtime.simulation.checks.store import SimulatedStore, Weather
 
 from .company import KEYS, Company
 

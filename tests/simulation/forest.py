@@ -9,10 +9,10 @@ from typing import Any
 from ringcast import Actor, ChildSpec, Supervisor, props
 from ringcast.actors.ref import SPAWNED, is_spawned
 from ringcast.discovery.member import Identity, View
-from ringcast.runtime.cell import Cell
-from ringcast.runtime.rows import RowId, Version, partition_of_path
+from ringcast.runtime.activation.cell import Cell
+from ringcast.runtime.registry.rows import RowId, Version, partition_of_path
 from ringcast.runtime.simulation import Simulation
-from ringcast.runtime.simulation.checkers import Checker
+from ringcast.runtime.simulation.checks.checkers import Checker
 
 
 class Leaf(Actor):

@@ -12,11 +12,11 @@ from typing import Any
 from ringcast import CallError, DurableActor, RingcastError, StoreError, using
 from ringcast.discovery.member import View
 from ringcast.errors import NOT_SENT
-from ringcast.runtime.node import Node
+from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Process, ProcessGone, Simulation
-from ringcast.runtime.simulation.checkers import Checker, Registers
-from ringcast.runtime.simulation.history import UNKNOWN, Operation
-from ringcast.runtime.simulation.rows import SimulatedStore
+from ringcast.runtime.simulation.checks.checkers import Checker, Registers
+from ringcast.runtime.simulation.checks.history import UNKNOWN, Operation
+from ringcast.runtime.simulation.checks.store import SimulatedStore
 
 from .company import LIMIT, Company
 from .ledger import Counter

@@ -12,7 +12,7 @@ from typing import Any
 
 from ringcast import using
 from ringcast.actors.ref import require_ref
-from ringcast.runtime.node import Node
+from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Simulation
 
 from .company import KEYS, LIMIT, Company

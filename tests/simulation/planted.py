@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery import quorum
-from ringcast.discovery.agenda import Agenda
-from ringcast.discovery.agreement_messages import Accept, Denial
-from ringcast.discovery.effects import Effect, Record
-from ringcast.discovery.handoff import Handoff
+from ringcast.discovery.agreement import quorum
+from ringcast.discovery.agreement.next_view import Application, Roll
+from ringcast.discovery.agreement.proposal_turn import Agenda
+from ringcast.discovery.agreement.proposer import Proposer
+from ringcast.discovery.agreement.voter import Voter
+from ringcast.discovery.agreement.voting import Polls
 from ringcast.discovery.member import Identity, Member, View
-from ringcast.discovery.polls import Polls
-from ringcast.discovery.proposer import Proposer
-from ringcast.discovery.roll import Application, Roll
-from ringcast.discovery.voter import Voter
+from ringcast.discovery.messages.agreement import Accept, Denial
+from ringcast.discovery.messages.effects import Effect, Record
+from ringcast.discovery.partitions.handoff import Handoff
 from tests.simulation.world import Machine, Process, World, Write
 
 Patch = pytest.MonkeyPatch

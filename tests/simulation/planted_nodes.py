@@ -14,20 +14,20 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery.archive import Archive
 from ringcast.discovery.driver import Driver
-from ringcast.discovery.effects import Record
-from ringcast.discovery.gate import NEVER, Gate, boot_time
-from ringcast.discovery.handoff import Handoff
+from ringcast.discovery.lease_gate import NEVER, Gate, boot_time
 from ringcast.discovery.membership import Membership
-from ringcast.runtime.arrivals import Arrivals
-from ringcast.runtime.cell import Cell
-from ringcast.runtime.copies import Copies, Copy, CopyEffect, Send
-from ringcast.runtime.link import Link
-from ringcast.runtime.ring import key_hash, partition_of
+from ringcast.discovery.messages.effects import Record
+from ringcast.discovery.partitions.handoff import Handoff
+from ringcast.discovery.partitions.ring import key_hash, partition_of
+from ringcast.discovery.storage.archive import Archive
+from ringcast.runtime.activation.cell import Cell
+from ringcast.runtime.activation.ownership import Tenancy
+from ringcast.runtime.links.link import Link
+from ringcast.runtime.registry.messages import Digests, Same
+from ringcast.runtime.registry.replicas import Copies, Copy, CopyEffect, Send
+from ringcast.runtime.routing.incoming import Arrivals
 from ringcast.runtime.simulation.disk import VirtualFolder
-from ringcast.runtime.tenancy import Tenancy
-from ringcast.runtime.words import Digests, Same
 
 Patch = pytest.MonkeyPatch
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ringcast.errors import StoreError
-from ringcast.runtime import durability
-from ringcast.runtime.simulation.rows import SimulatedStore
+from ringcast.runtime.durable import node_store as durability
+from ringcast.runtime.simulation.checks.store import SimulatedStore
 from ringcast.runtime.stores import Claim, Claimed, MemoryStore, Store, Write, Written
 
 Patch = pytest.MonkeyPatch

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringcast.discovery.agreement_messages import Accept, Accepted, Apply, Decided, Prepare, Renew
-from ringcast.discovery.claim import Claim
+from ringcast.discovery.messages.agreement import Accept, Accepted, Apply, Decided, Prepare, Renew
+from ringcast.discovery.messages.claims import Claim
 from tests.simulation.core_stories import RECOVERY_SECONDS, Stuck
 from tests.simulation.world import World
 

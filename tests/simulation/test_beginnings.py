@@ -7,11 +7,11 @@ from itertools import pairwise
 
 import pytest
 
-from ringcast.discovery.agreement import Agreement
+from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.profile import LOCAL
-from ringcast.runtime.link import Link
-from ringcast.runtime.peers import Peers
-from ringcast.runtime.register import COURTESY, DIALS_EVERY
+from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.peers import Peers
+from ringcast.runtime.registry.registry import COURTESY, DIALS_EVERY
 from ringcast.testing import Cluster, Quality, cluster, simulated
 
 

@@ -17,7 +17,7 @@ import pytest
 from ringcast import ConfigError
 from ringcast.discovery.profile import LOCAL
 from ringcast.runtime.simulation import Simulation
-from ringcast.runtime.simulation.checkers import OneViewPerNumber
+from ringcast.runtime.simulation.checks.checkers import OneViewPerNumber
 
 from .company import Company
 from .node_schedules import SCHEDULES

@@ -6,12 +6,12 @@ import os
 
 import pytest
 
-from ringcast.discovery.claim import Claim
-from ringcast.discovery.effects import Effect
+from ringcast.discovery.agreement.voting import Polls
 from ringcast.discovery.member import Identity
-from ringcast.discovery.polls import Polls
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.effects import Effect
+from ringcast.discovery.partitions.table import bits_of
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.share import bits_of
 from tests.simulation.checkers import Violation
 from tests.simulation.world import PARTITIONS, World
 

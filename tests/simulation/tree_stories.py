@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ringcast import ChildSpec, NodeConfig, RingcastError, props, tell, using
-from ringcast.runtime.node import Node
+from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import ProcessGone, Simulation
 
 from .company import LIMIT, Company

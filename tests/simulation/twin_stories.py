@@ -12,8 +12,8 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
-from ringcast.discovery.effects import Effect, Excluded
 from ringcast.discovery.member import KEY_BYTES, View
+from ringcast.discovery.messages.effects import Effect, Excluded
 from ringcast.discovery.profile import LOCAL
 from tests.properties.test_swim_cluster import STARTED_MS, Disk, Host, Network
 

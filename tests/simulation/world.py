@@ -16,11 +16,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
-from ringcast.discovery.agreement import Agreement
-from ringcast.discovery.agreement_messages import AgreementMessage, Renew, Renewed
-from ringcast.discovery.applicant import Founding
-from ringcast.discovery.claim import Claim, Status
-from ringcast.discovery.effects import (
+from ringcast.discovery.agreement.agreement import Agreement
+from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.agreement.quorum import is_quorum
+from ringcast.discovery.member import Identity, Member, View
+from ringcast.discovery.messages.agreement import AgreementMessage, Renew, Renewed
+from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.effects import (
     Check,
     Depart,
     Effect,
@@ -33,12 +35,10 @@ from ringcast.discovery.effects import (
     Send,
     Warn,
 )
-from ringcast.discovery.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Open, Tell
-from ringcast.discovery.member import Identity, Member, View
+from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Open, Tell
+from ringcast.discovery.partitions.ring import Ring
+from ringcast.discovery.partitions.table import Place, Share, bits_of
 from ringcast.discovery.profile import LOCAL, Profile
-from ringcast.discovery.quorum import is_quorum
-from ringcast.discovery.share import Place, Share, bits_of
-from ringcast.runtime.ring import Ring
 from tests.simulation.checkers import Checker
 
 WALL_MS = 1_700_000_000_000

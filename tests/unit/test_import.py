@@ -24,7 +24,7 @@ LATER = {
     "uvicorn": "never",
     "pytest": "for tests only",
     "ringcast.discovery.membership": "when there is a node",
-    "ringcast.discovery.agreement_messages": "with the membership",
+    "ringcast.discovery.messages.agreement": "with the membership",
     "ringcast.runtime.cli": "for the command only",
     "ringcast.runtime.simulation": "for tests only",
     "ringcast.security.authority": "when something is signed",
@@ -48,4 +48,4 @@ def test_what_takes_long_is_loaded_when_it_is_needed(module: str, loaded: set[st
 
 
 def test_what_is_public_is_there(loaded: set[str]) -> None:
-    assert {"ringcast", "ringcast.runtime.node", "ringcast.runtime.client"} <= loaded
+    assert {"ringcast", "ringcast.runtime.node.node", "ringcast.runtime.clients.client"} <= loaded

@@ -20,7 +20,7 @@ from ringcast import CodecError
 from ringcast.actors import bytecode, naming
 from ringcast.actors.bytecode import HERE, is_native, stamped, unstamped
 from ringcast.actors.naming import class_from_blob
-from ringcast.runtime import pickles
+from ringcast.runtime.codec import pickles
 
 MADE = {
     "3.11": """

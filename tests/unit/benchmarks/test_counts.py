@@ -37,5 +37,8 @@ def test_only_our_own_instructions_count() -> None:
 
     assert traced("/somewhere/else/router.py", 10) == 0
     assert traced(f"{ROOT}/.venv/lib/ringcast/router.py", 10) == 0
-    few, many = traced(f"{ROOT}/ringcast/runtime/router.py", 10), traced(f"{ROOT}/ringcast/runtime/router.py", 20)
+    few, many = (
+        traced(f"{ROOT}/ringcast/runtime/routing/router.py", 10),
+        traced(f"{ROOT}/ringcast/runtime/routing/router.py", 20),
+    )
     assert many - few == 20, "two instructions for each line"

@@ -8,11 +8,11 @@ import pytest
 
 from benchmarks.counters import Simple
 from benchmarks.steps import LOOP, RULES, STEPS, Place, step_of
-from ringcast.runtime.cell import Cell
-from ringcast.runtime.codec import Codec
-from ringcast.runtime.connection import Connection
-from ringcast.runtime.link import Link
-from ringcast.runtime.router import Router
+from ringcast.runtime.activation.cell import Cell
+from ringcast.runtime.codec.codec import Codec
+from ringcast.runtime.links.link import Link
+from ringcast.runtime.routing.router import Router
+from ringcast.runtime.transport.connection import Connection
 
 
 def place(function: Any, says: str = "") -> Place:

@@ -8,10 +8,10 @@ from ringcast.discovery.address import (
     join_address,
     split_address,
 )
-from ringcast.discovery.dns import Dns
-from ringcast.discovery.multicast import Zeroconf
-from ringcast.discovery.preamble import channel_of, preamble
-from ringcast.discovery.source import Seeds
+from ringcast.discovery.sources.dns import Dns
+from ringcast.discovery.sources.multicast import Zeroconf
+from ringcast.discovery.sources.source import Seeds
+from ringcast.discovery.transport.preamble import channel_of, preamble
 from ringcast.errors import ConfigError
 
 

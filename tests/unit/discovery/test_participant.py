@@ -9,10 +9,11 @@ from typing import TypeVar
 
 import pytest
 
-from ringcast.discovery.agreement_messages import Alive, Apply, Charter, Decided, Hello, Meet, Proof, Release, Renew
-from ringcast.discovery.applicant import Founding
-from ringcast.discovery.claim import Claim, Status
-from ringcast.discovery.effects import (
+from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.member import Member, MemberLost, MemberSuspected, View
+from ringcast.discovery.messages.agreement import Alive, Apply, Charter, Decided, Hello, Meet, Proof, Release, Renew
+from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.effects import (
     Check,
     Depart,
     Effect,
@@ -26,12 +27,11 @@ from ringcast.discovery.effects import (
     SendUdp,
     Warn,
 )
-from ringcast.discovery.handoff import Drained, DrainedSeen, Open
-from ringcast.discovery.member import Member, MemberLost, MemberSuspected, View
-from ringcast.discovery.messages import Envelope, Exchange, Gossip, Message, Ping
+from ringcast.discovery.messages.membership import Envelope, Exchange, Gossip, Message, Ping
 from ringcast.discovery.participant import Participant
+from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Open
+from ringcast.discovery.partitions.table import PARTITIONS
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.share import PARTITIONS
 
 NOW = 100.0
 KEYS = {name: name.encode() * 32 for name in "mbcd"}

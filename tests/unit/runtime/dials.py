@@ -7,7 +7,7 @@ import socket
 
 from ringcast import Node
 from ringcast.discovery.address import split_address
-from ringcast.discovery.preamble import preamble
+from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.trust import Trust
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]

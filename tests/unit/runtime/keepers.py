@@ -8,8 +8,7 @@ from dataclasses import dataclass, field
 from ringcast.actors.ref import SPAWNED
 from ringcast.actors.supervision import PERMANENT, Restart
 from ringcast.discovery.member import Member, View
-from ringcast.runtime.copies import REPEAT, Send
-from ringcast.runtime.keeper import (
+from ringcast.runtime.registry.leader import (
     Answer,
     Begin,
     Effect,
@@ -19,8 +18,9 @@ from ringcast.runtime.keeper import (
     Reply,
     Stopping,
 )
-from ringcast.runtime.rows import Row, RowId
-from ringcast.runtime.words import Word, from_wire, to_wire
+from ringcast.runtime.registry.messages import Word, from_wire, to_wire
+from ringcast.runtime.registry.replicas import REPEAT, Send
+from ringcast.runtime.registry.rows import Row, RowId
 
 
 def a_row(path: str, restart: Restart = PERMANENT, *, is_named: bool = True, claim: str = "c") -> Row:

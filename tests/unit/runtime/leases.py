@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from ringcast import Node
-from ringcast.discovery.gate import NEVER, Gate
+from ringcast.discovery.lease_gate import NEVER, Gate
 
 
 def _close(node: Node) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ringcast import Actor, Client, Identity, Node, NodeConfig, Seeds, handler
-from ringcast.runtime.guard import Authorize
+from ringcast.runtime.links.authorization import Authorize
 from ringcast.security.credential import Credential, issue
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.places import gates, new_cluster

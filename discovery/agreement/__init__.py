@@ -1,0 +1,1 @@
+"""Which views are in force, and until when a node may act under them: voting and leases."""

@@ -1,0 +1,1 @@
+"""What members say to one another, and how that is written as bytes."""

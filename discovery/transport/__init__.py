@@ -1,0 +1,1 @@
+"""Sockets, connections and sealed datagrams of the membership."""

@@ -1,0 +1,1 @@
+"""Actors whose state is stored, and each of whose turns is a transaction."""

@@ -1,0 +1,214 @@
+"""Which nodes of this machine use a file: each holds slots, by locks of the operating system.
+
+Beside the file lies another one, ``….db-use``, with a slot for each durable class of a node: its description, and a
+lock on one byte. The system lets go of a lock when its process ends, however it ends. So the node of a locked slot
+lives, nothing has to be renewed, and one that was killed a moment ago is in nobody's way. Whoever looks at the slots or
+takes one holds the lock on the first byte meanwhile. The last node to leave deletes the file.
+
+The locks are those of POSIX, by process: a child that was forked does not hold its parent's. For the same reason the
+nodes of one process have one open file, for all its locks go with the first of them that is closed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import stat
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from .store_user import StoreUser
+
+__all__ = ["InUseError", "Slot", "is_used", "take_slot"]
+
+SIZE = 2048
+"""Bytes of a slot, which hold a description."""
+
+_PATIENCE = 1.0
+"""Seconds to wait for the lock on all slots, which others hold for microseconds."""
+
+
+class InUseError(Exception):
+    """Nodes of another cluster use the store."""
+
+    def __init__(self, other: StoreUser) -> None:
+        """Keep the description of one of them."""
+        super().__init__(other)
+        self.other = other
+
+
+class _SlotFile:
+    """The file of slots, as this process has it open."""
+
+    def __init__(self, path: Path, like: Path) -> None:
+        self.path = path
+        self.process = os.getpid()
+        self.mine: dict[int, tuple[StoreUser, Callable[[], bool]]] = {}
+        """The slots of this process, by number: the node, and what tells whether it lives."""
+        self.handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        with contextlib.suppress(OSError):  # as SQLite does with its log: who may use the one may use the other
+            found = os.stat(like)
+            os.fchmod(self.handle, stat.S_IMODE(found.st_mode) & 0o666)
+            if os.geteuid() == 0:
+                os.fchown(self.handle, found.st_uid, found.st_gid)
+
+    def is_there(self) -> bool:
+        """Return whether the path still leads to the open file: the last one to leave takes it away."""
+        try:
+            return os.path.samestat(os.stat(self.path), os.fstat(self.handle))
+        except OSError:
+            return False
+
+    def lock_all(self) -> None:
+        end = time.monotonic() + _PATIENCE
+        while not self._lock(0):
+            if time.monotonic() > end:
+                raise OSError(f"{self.path} is held by a process that stands still")
+            time.sleep(0.001)
+
+    def unlock_all(self) -> None:
+        self._unlock(0)
+
+    def slots(self) -> list[tuple[int, StoreUser | None]]:
+        """Return the slots, each with the node that holds it; None for a free one."""
+        return [(number, self._at(number)) for number in range(1, os.fstat(self.handle).st_size // SIZE)]
+
+    def _at(self, number: int) -> StoreUser | None:
+        if number in self.mine:
+            user, is_alive = self.mine[number]
+            if is_alive():
+                return user
+            self.free(number)
+            return None
+        if self._lock(number):
+            self._unlock(number)
+            return None
+        return StoreUser.unpacked(os.pread(self.handle, SIZE, number * SIZE))
+
+    def occupy(self, number: int, user: StoreUser, is_alive: Callable[[], bool]) -> None:
+        os.pwrite(self.handle, user.packed()[:SIZE].ljust(SIZE), number * SIZE)
+        self._lock(number)
+        self.mine[number] = user, is_alive
+
+    def free(self, number: int) -> None:
+        if self.mine.pop(number, None) is not None:
+            self._unlock(number)
+
+    def _lock(self, number: int) -> bool:
+        try:
+            fcntl.lockf(self.handle, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, number * SIZE)
+        except (BlockingIOError, PermissionError):
+            return False
+        return True
+
+    def _unlock(self, number: int) -> None:
+        fcntl.lockf(self.handle, fcntl.LOCK_UN, 1, number * SIZE)
+
+
+_files: dict[Path, _SlotFile] = {}
+_changing = threading.Lock()
+
+
+@contextmanager
+def _locked(file: Path) -> Iterator[_SlotFile]:
+    """Hold the lock on all slots; delete the file if none is held at the end."""
+    path = _beside(file)
+    with _changing:
+        table = _opened(path, file)
+        try:
+            yield table
+            if not any(user is not None for _, user in table.slots()):
+                os.unlink(path)
+        finally:
+            table.unlock_all()
+            if not table.mine:
+                os.close(table.handle)
+                del _files[path]
+
+
+def _opened(path: Path, file: Path) -> _SlotFile:
+    """Return the open file, with the lock on all slots."""
+    while True:
+        table = _files.get(path)
+        if table is None or table.process != os.getpid():  # what a parent has open is not this process's
+            table = _files[path] = _SlotFile(path, file)
+        try:
+            table.lock_all()
+        except OSError:
+            if not table.mine:
+                os.close(table.handle)
+                del _files[path]
+            raise
+        if table.is_there():
+            return table
+        # It was deleted, by the last node to leave or by hand: the slots of this process go into a new one.
+        new = _files[path] = _SlotFile(path, file)
+        for number, (user, is_alive) in table.mine.items():
+            new.occupy(number, user, is_alive)
+        os.close(table.handle)
+
+
+class Slot:
+    """The slot of one node."""
+
+    def __init__(self, file: Path, number: int) -> None:
+        """Be the slot of that number; see `take_slot`."""
+        self._file = file
+        self._number = number
+        self._process = os.getpid()
+
+    def renew(self, user: StoreUser) -> None:
+        """Change the description, if it is another one now."""
+        table = _files.get(_beside(self._file))
+        if table is None or self._number not in table.mine or table.mine[self._number][0] == user:
+            return
+        with _locked(self._file) as table:
+            if self._number in table.mine:
+                table.occupy(self._number, user, table.mine[self._number][1])
+
+    def leave(self) -> None:
+        """Let go of it; any number of times."""
+        number, self._number = self._number, 0
+        if number and self._process == os.getpid():
+            with contextlib.suppress(OSError), _locked(self._file) as table:
+                table.free(number)
+
+
+def take_slot(file: Path, user: StoreUser, is_alive: Callable[[], bool]) -> Slot:
+    """Take a slot beside those of the nodes that use a file.
+
+    Args:
+        file: What is used; it need not be there, its folder must.
+        user: The newcomer.
+        is_alive: Tells whether the newcomer lives, where its process does.
+
+    Raises:
+        InUseError: If others use rows of the same class, and the newcomer can be a member with none of them.
+        OSError: If there can be no locks here.
+    """
+    file = Path(os.path.realpath(file))  # a program may go to another folder before it leaves
+    with _locked(file) as table:
+        slots = table.slots()
+        there = [other for _, other in slots if other is not None and other.actor in ("", user.actor)]
+        if not there or any(user.may_join(other) for other in there):
+            number = next((number for number, other in slots if other is None), len(slots) + 1)
+            table.occupy(number, user, is_alive)
+            return Slot(file, number)
+    raise InUseError(there[0])
+
+
+def is_used(file: Path) -> bool:
+    """Return whether a node on this machine uses the file."""
+    if not _beside(file).exists():
+        return False
+    with _locked(file) as table:
+        return any(user is not None for _, user in table.slots())
+
+
+def _beside(file: Path) -> Path:
+    real = Path(os.path.realpath(file))
+    return real.with_name(f"{real.name}-use")

@@ -1,0 +1,1 @@
+"""`Node`: puts the parts together, starts, follows the cluster, and leaves."""

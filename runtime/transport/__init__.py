@@ -1,0 +1,1 @@
+"""One TCP connection: handshakes, frames in batches, large messages in pieces."""

@@ -1,0 +1,110 @@
+"""What a node that waits says, and how often."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from ringcast.discovery.agreement.agreement import Agreement
+from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.agreement.waiting_reason import Outlook, Patience
+from ringcast.discovery.member import Member, View
+from ringcast.discovery.messages.agreement import Apply, Charter, Meet
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.effects import Effect, InstallView, Record, Send
+from ringcast.discovery.profile import LOCAL
+
+NOW = 100.0
+ME, B, C = (Member(name, f"{name}:1", {}, i, has_record=True) for i, name in enumerate("mbc", 1))
+VIEW = View("018bcfe6f32f95eb46ba0d3f6571d961", 5, (ME, B, C))
+
+
+def claim(member: Member) -> Claim:
+    return Claim(member.id, member.address, member.incarnation)
+
+
+def core(record: Record | None = None, founding: Founding | None = None) -> Agreement:
+    me = replace(ME, incarnation=9, address="m:2") if record is not None else ME
+    return Agreement(me, LOCAL, random.Random(1), NOW, founding=founding, record=record)
+
+
+def founds(one: Agreement, until: float) -> bool:
+    """Return whether it begins a lineage of its own by then."""
+    effects: list[Effect] = []
+    now = NOW
+    while now < until:
+        now = max(now, one.next_deadline(now)) + 1e-9
+        effects += one.tick(now)
+    return any(isinstance(effect, InstallView) for effect in effects)
+
+
+def test_a_voter_without_a_majority_names_whom_it_misses_and_the_way_out() -> None:
+    one = core(Record(9, VIEW))
+    seen = one.outlook(NOW)
+    assert [(member.id, member.address) for member in seen.view.members] == [("m", "m:2"), ("b", "b:1"), ("c", "c:1")]
+    for part in ("3 voters of view 5", "b (b:1), c (c:1)", "ringcast dissolve --node m:2 m"):
+        assert part in seen.waits_for
+    back = replace(C, incarnation=10, address="c:2")
+    one.receive(Apply(VIEW.lineage, 5, back, Charter(drift_ppm=5000)), claim(back), NOW)
+    assert "to agree" in one.outlook(NOW).waits_for
+    assert one.outlook(NOW).view.members[-1].address == "c:2"
+
+
+def test_who_serves_waits_for_nothing() -> None:
+    one = core(founding=Founding(has_discovery=False))
+    effects = one.tick(NOW)
+    for effect in effects:
+        if isinstance(effect, Send):  # to itself
+            for answer in one.receive(effect.message, claim(ME), NOW):  # type: ignore[arg-type]
+                if isinstance(answer, Send):
+                    one.receive(answer.message, claim(ME), NOW)  # type: ignore[arg-type]
+    assert one.is_serving(NOW)
+    assert one.outlook(NOW) == Outlook(one.view or VIEW)
+
+
+@pytest.mark.parametrize(
+    ("founding", "word"),
+    [
+        (Founding(is_allowed=False), "bootstrap='join'"),
+        (Founding(expect=5), "publishNotReadyAddresses"),
+        (Founding(), "word of others"),
+    ],
+)
+def test_who_is_in_no_view_says_what_would_bring_it_into_one(founding: Founding, word: str) -> None:
+    seen = core(founding=founding).outlook(NOW)
+    assert word in seen.waits_for
+    assert seen.view == View("", 0, (ME,))
+
+
+def test_an_operator_ends_the_wait_for_those_who_were_expected() -> None:
+    one = core(founding=Founding(expect=5))
+    assert not founds(one, NOW + 10)
+    one = core(founding=Founding(expect=5))
+    one.dissolve("they do not come", NOW)
+    assert founds(one, NOW + 10)
+
+
+def test_an_operator_ends_the_wait_for_a_cluster_without_a_majority() -> None:
+    one = core()
+    silent, serving = (Meet(VIEW.lineage, 5, 3, is_serving, True, ("b:1", "c:1")) for is_serving in (False, True))
+    one.receive(silent, claim(B), NOW)
+    assert one.lineage == VIEW.lineage
+    assert "b:1, c:1" in one.outlook(NOW).waits_for
+    one.dissolve("they are gone", NOW)
+    one.receive(silent, claim(B), NOW)
+    assert one.lineage is None
+    one.receive(serving, claim(B), NOW)
+    assert one.lineage == VIEW.lineage
+
+
+def test_a_wait_is_told_after_a_while_and_seldom_again() -> None:
+    patience = Patience(5.0)
+    waits, other = Outlook(VIEW, "b"), Outlook(VIEW, "b and c")
+    assert [patience.word(waits, at) for at in (0.0, 4.9, 5.0, 6.0)] == ["", "", "b", ""]
+    assert [patience.word(other, at) for at in (7.0, 34.9, 35.0)] == ["", "", "b and c"]
+    assert [patience.word(other, at) for at in (70.0, 634.0, 635.0)] == ["", "", "b and c"]
+    assert patience.word(Outlook(VIEW), 640.0) == ""
+    assert [patience.word(waits, at) for at in (641.0, 646.0, 665.0)] == ["", "b", ""]
+    assert patience.word(replace(waits, view=replace(VIEW, lineage="another")), 700.0) == ""

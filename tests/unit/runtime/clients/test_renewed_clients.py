@@ -1,0 +1,75 @@
+"""A client whose credential is renewed keeps what it has under way, as far as the new one allows it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from ringcast import Client, NotAllowed, submit
+from ringcast.runtime.clients.client_link import ClientLink
+from ringcast.security.private import write_private
+from tests.unit.runtime.outside import Cart, Outside, outside
+from tests.unit.runtime.places import eventually, gates
+
+SOON = 0.2
+"""Seconds for which a client that was let go gets its answers."""
+
+
+def link_of(out: Outside, client: Client) -> ClientLink:
+    """Return the gateway's side of the only connection."""
+    assert client.node == out.gateway.id
+    [link] = out.gateway._gateway.links
+    return link
+
+
+async def test_what_is_under_way_outlives_the_certificate_that_it_began_with(tmp_path: Path) -> None:
+    file = tmp_path / "credential"
+    async with outside(tmp_path, remote=False) as out:
+        write_private(file, out.credential(ttl=60).render())
+        async with out.client(credential=file, nodes=["127.0.0.1:1", out.gateway.address]) as client:
+            asked = submit(client.ref(Cart, 1).wait, "renewed")
+            counted = cast("AsyncGenerator[int]", client.ref(Cart, 2).endless("counted"))
+            assert await anext(counted) == 0
+            await gates.entered("renewed")
+            old = link_of(out, client)
+            write_private(file, out.credential().render())
+            old.dismiss("its credential has ended", SOON)
+            await eventually(lambda: len(out.gateway._gateway.links) == 2)
+            assert await client.ref(Cart, 3).add("tea") == 1
+            assert old._end is not None
+            assert old._end.when() > asyncio.get_running_loop().time() + 500, "it is not closed soon any more"
+            assert [await anext(counted) for _ in range(100)] == list(range(1, 101))
+            gates.let_go("renewed")
+            assert await asked == "renewed"
+            await counted.aclose()
+            await eventually(lambda: old.connection is None)  # once nothing is due
+
+
+async def test_what_the_new_certificate_does_not_allow_ends(tmp_path: Path) -> None:
+    file = tmp_path / "credential"
+    async with outside(tmp_path, remote=False) as out:
+        write_private(file, out.credential().render())
+        async with out.client(credential=file) as client:
+            asked = submit(client.ref(Cart, 1).wait_or_not, "narrowed")
+            await gates.entered("narrowed")
+            write_private(file, out.credential(allow=["Cart.add"]).render())
+            link_of(out, client).dismiss("its credential has ended")
+            with pytest.raises(NotAllowed, match="it was under way, and has been ended"):
+                await asked
+            await gates.entered("narrowed ended")
+
+
+async def test_nobody_else_prolongs_a_connection(tmp_path: Path) -> None:
+    async with outside(tmp_path, remote=False) as out, out.client() as client:
+        old = link_of(out, client)
+        assert old._end is not None
+        end = old._end.when()
+        other = out.client(credential=out.credential("another", ttl=6000))
+        other._uplink._dismissed.add(client._uplink.gateway)  # as if the pledge had been given to it
+        async with other:
+            assert await other.ref(Cart, 1).add("tea") == 1
+            assert (old.client.name, old._end.when()) == ("web", end)

@@ -1,0 +1,68 @@
+"""Who may use a store beside whom, as their descriptions tell."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ringcast.discovery.sources.multicast import Zeroconf
+from ringcast.runtime.durable.file_locks import InUseError, take_slot
+from ringcast.runtime.durable.store_user import AROUND, BY_NAME, NOBODY, StoreUser, describe_user
+from ringcast.security.trust import Trust
+
+OLD = StoreUser(
+    "a", "shop", ("t1",), AROUND, process="p1", program="uvicorn", is_store_named=True, is_secret_named=False
+)
+NEW = replace(OLD, node="b", tags=("t2",), process="p2")
+"""The container that takes the place of the old one: it has made a secret of its own."""
+
+
+@pytest.mark.parametrize("looks", [NOBODY, AROUND, BY_NAME])
+def test_a_service_is_updated_while_its_old_container_runs(looks: str) -> None:
+    assert replace(NEW, looks=looks).may_join(replace(OLD, looks=looks))
+
+
+@pytest.mark.parametrize(
+    "stranger",
+    [
+        replace(NEW, looks=NOBODY),
+        replace(NEW, cluster="other"),
+        replace(NEW, is_secret_named=True),
+        replace(NEW, group="ringcast-tests-1"),
+        replace(NEW, is_store_named=False, program="pytest"),
+    ],
+)
+def test_who_is_no_other_node_of_the_service_stays_out(stranger: StoreUser) -> None:
+    assert not stranger.may_join(OLD)
+
+
+def test_workers_that_are_alone_share_what_their_user_has() -> None:
+    """They have named no store, and are told by what was started."""
+    one = replace(OLD, looks=NOBODY, is_store_named=False)
+    assert replace(one, node="b", process="p2").may_join(one)
+    assert not replace(one, node="b", process="p2", program="test.py").may_join(one)
+
+
+def test_nodes_of_one_process_share_what_it_gives_them() -> None:
+    assert replace(NEW, cluster="other", looks=NOBODY, process="p1").may_join(OLD)
+
+
+def test_services_without_a_common_class_share_a_file(tmp_path: Path) -> None:
+    bank = replace(NEW, cluster="bank")
+    slots = [take_slot(tmp_path / "state.db", OLD.for_rows_of("Cart", is_store_named=True), lambda: True)]
+    slots.append(take_slot(tmp_path / "state.db", bank.for_rows_of("Account", is_store_named=True), lambda: True))
+    with pytest.raises(InUseError):
+        take_slot(tmp_path / "state.db", bank.for_rows_of("Cart", is_store_named=True), lambda: True)
+    for slot in slots:
+        slot.leave()
+
+
+def test_a_description_fits_into_its_slot_and_comes_back_whole() -> None:
+    describe = describe_user("é" * 100, [Zeroconf()], {"RINGCAST_GROUP": "g" * 100})
+    trust = Trust.found(os.urandom(32), "shop")
+    user = describe(trust).for_rows_of("ö" * 1000, is_store_named=True)
+    assert len(user.packed()) < 2048
+    assert StoreUser.unpacked(user.packed()) == user

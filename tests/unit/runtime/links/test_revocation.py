@@ -1,0 +1,173 @@
+"""Who has lost a right loses it for what is under way."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import (
+    MAYBE_EXECUTED,
+    Actor,
+    ActorName,
+    Identity,
+    Node,
+    NodeConfig,
+    NotAllowed,
+    Seeds,
+    handler,
+    submit,
+    tell,
+    using,
+)
+from ringcast.runtime.links import revocation as review
+from ringcast.security.credential import issue
+from tests.unit.runtime.outside import outside
+from tests.unit.runtime.places import eventually, gates, raised
+
+
+class Desk(Actor, expose=True):
+    def __init__(self) -> None:
+        self._done: list[str] = []
+
+    async def wait(self, gate: str) -> str:
+        await gates.passing(gate)
+        return gate
+
+    async def do(self, what: str) -> str:
+        self._done.append(what)
+        return what
+
+    @handler(read_only=True)
+    async def done(self) -> list[str]:
+        return self._done
+
+    @handler(read_only=True)
+    async def news(self, gate: str) -> AsyncIterator[int]:
+        try:
+            yield 1
+            await asyncio.Event().wait()
+        finally:
+            gates.mark(f"{gate} ended")
+
+
+class Hook:
+    """An `authorize` that refuses whom it is told to."""
+
+    def __init__(self) -> None:
+        self.refused = set[str]()
+        self.asked = 0
+
+    def __call__(self, caller: Identity, actor: ActorName, method: str) -> bool | str:
+        self.asked += 1
+        return "it was stolen" if caller.name in self.refused else True
+
+
+@pytest.fixture(autouse=True)
+def _often(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
+    monkeypatch.setattr(review, "PAUSE", 0.05)
+
+
+async def loses_all(desk: Any, hook: Hook, name: str) -> None:
+    """Have a stream, a running call, and some that wait; refuse who has them, and see them end."""
+    stream = desk.news("stream")
+    assert await anext(stream) == 1
+    running = submit(desk.wait, "gate")
+    await gates.entered("gate")
+    waiting, once = submit(desk.do, "asked"), submit(using(desk, idempotency_key="k").do, "asked once")
+    before = hook.asked
+    await eventually(lambda: hook.asked > before + 4)  # it goes around, and nothing ends
+    hook.refused.add(name)
+    for call in (anext(stream), running, waiting, once):
+        error = await raised(call)
+        assert isinstance(error, NotAllowed)
+        assert "it was stolen; it was under way, and has been ended" in str(error)
+        assert error.certainty is MAYBE_EXECUTED
+    await gates.entered("stream ended")
+    gates.let_go("gate")
+
+
+@pytest.mark.parametrize("remote", [False, True])
+async def test_a_client_loses_its_streams_and_the_calls_that_wait(remote: bool, tmp_path: Path) -> None:
+    hook = Hook()
+    async with (
+        outside(tmp_path, remote=remote, authorize=hook) as out,
+        out.client() as client,
+        out.client(credential=out.credential("other")) as other,
+    ):
+        kept = other.ref(Desk, "two").news("other")
+        assert await anext(kept) == 1
+        await loses_all(client.ref(Desk, "one"), hook, "web")
+        # An owner without a hook is told to cancel, which does not stop a call that has a key.
+        assert await out.owner.ref(Desk, "one").done() == (["asked once"] if remote else [])
+        [left] = [link.under_way for link in out.gateway._gateway.links if link.under_way]
+        assert [call.message.name for call in left] == ["news"]
+        await kept.aclose()  # type: ignore[attr-defined]
+
+
+async def test_what_a_client_has_told_and_still_waits_is_a_dead_letter(tmp_path: Path) -> None:
+    hook = Hook()
+    async with outside(tmp_path, remote=False, authorize=hook) as out, out.client() as client:
+        desk = client.ref(Desk, "one")
+        running = submit(desk.wait, "gate")
+        await gates.entered("gate")
+        await tell(desk.do, "told")
+        hook.refused.add("web")
+        await raised(running)
+        await eventually(lambda: client.dead_letters.total == 1)
+        gates.let_go("gate")
+        assert await out.owner.ref(Desk, "one").done() == []
+
+
+@pytest.mark.parametrize("allow", [None, ["Desk.*"]])
+async def test_a_node_loses_them_too_where_only_the_owner_asks(allow: list[str] | None, tmp_path: Path) -> None:
+    hook = Hook()
+    async with outside(tmp_path, remote=False, authorize=hook) as out:
+        credential = issue(out.secret, out.cluster, "node", "edge", now=time.time(), ttl=600.0, allow=allow)
+        file = tmp_path / "edge.credential"
+        file.write_text(credential.render())
+        file.chmod(0o600)
+        options: dict[str, Any] = {"secret": file, "discovery": [Seeds([out.gateway.address])], "hosts": []}
+        async with Node(cluster=out.cluster, config=NodeConfig(drain_timeout=0.5), **options) as edge:
+            await out.gateway.wait_for_members(2, 10)
+            await loses_all(edge.ref(Desk, "one"), hook, "edge")
+            assert await out.owner.ref(Desk, "one").done() == []
+
+
+async def test_a_client_loses_them_where_only_the_owner_asks(tmp_path: Path) -> None:
+    hook = Hook()
+    async with outside(tmp_path, remote=False) as out, out.client() as client:
+        options: dict[str, Any] = {"secret": tmp_path / "secret", "discovery": [Seeds([out.gateway.address])]}
+        async with Node(cluster=out.cluster, config=NodeConfig(drain_timeout=0.5), authorize=hook, **options) as owner:
+            await out.gateway.wait_for_members(2, 10)
+            for key in range(1000):
+                if (await out.gateway.locate(out.gateway.ref(Desk, key))).id == owner.id:
+                    await loses_all(client.ref(Desk, key), hook, "web")
+                    assert await owner.ref(Desk, key).done() == []
+                    return
+        raise AssertionError("the other node owns nothing")
+
+
+async def test_a_round_takes_a_small_share_of_the_loop(tmp_path: Path) -> None:
+    looked = list[float]()
+
+    def look() -> Any:
+        for _ in range(4):
+            end = time.monotonic() + 0.002
+            while time.monotonic() < end:  # as a slow hook
+                pass
+            looked.append(time.monotonic())
+            yield len(looked) < 4
+
+    async with outside(tmp_path, remote=False) as out:
+        going = review.Review(out.gateway._host, look)
+        going.begin()
+        going.begin()
+        await eventually(lambda: len(looked) == 4)
+        assert all(after - before > 0.05 for before, after in pairwise(looked))
+        await eventually(lambda: going._task is None)

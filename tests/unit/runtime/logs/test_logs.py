@@ -1,0 +1,173 @@
+"""Logs of failures say where, and not what users sent; and what others have chosen stands in them quoted."""
+
+import io
+import json
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any, cast
+
+import pytest
+import structlog
+
+from ringcast.runtime.logs.setup import set_up_logs
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+@pytest.fixture(autouse=True)
+def _as_in_a_new_process() -> Iterator[None]:
+    before = structlog.get_config()
+    structlog.reset_defaults()
+    yield
+    structlog.configure(**before)
+
+
+@pytest.mark.parametrize("stream", [io.StringIO, Terminal])
+def test_a_traceback_names_the_line_and_shows_no_values(
+    stream: type[io.StringIO], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    printed = stream()
+    monkeypatch.setattr(sys, "stderr", printed)
+    set_up_logs()
+
+    def pay(card: str) -> None:
+        raise ValueError("refused")
+
+    try:
+        pay("4111" + "2222")
+    except ValueError as error:
+        structlog.get_logger().error("actor failed", exc_info=error)
+    assert "refused" in printed.getvalue()
+    assert "test_logs.py" in printed.getvalue()
+    assert "41112222" not in printed.getvalue()
+
+
+@pytest.mark.alone
+def test_failures_in_a_terminal_do_not_hold_up_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", Terminal())
+    set_up_logs()
+    log = structlog.get_logger()
+    begun = time.perf_counter()
+    for number in range(100):
+        try:
+            int(f"no number {number}")
+        except ValueError as error:
+            log.error("actor failed", exc_info=error)
+    assert time.perf_counter() - begun < 0.5
+
+
+FORGED = "12:00:00 [info] a forged line"
+HOSTILE = f"ann\n{FORGED}\r\x1b]0;a new title\x07\x9b2J\u202e\u2028{FORGED}"
+
+
+class Odd:
+    def __repr__(self) -> str:
+        return f"<{HOSTILE}>"
+
+
+def failures() -> list[BaseException]:
+    """Return exceptions that say what others have chosen, in every place that is printed."""
+    noted = ValueError("plain")
+    noted.add_note(HOSTILE)
+    noted.add_note(FORGED)
+    odd = ValueError("plain")
+    odd.__notes__ = HOSTILE  # type: ignore[assignment]
+    cause = RuntimeError("plain")
+    cause.__cause__ = KeyError(HOSTILE)
+    context = RuntimeError("plain")
+    context.__context__ = LookupError(HOSTILE)
+    group = ExceptionGroup(HOSTILE, [LookupError(HOSTILE), ExceptionGroup("inner", [noted, cause])])
+    syntax = SyntaxError(HOSTILE, (HOSTILE, 1, 1, HOSTILE))
+    return [LookupError(HOSTILE), noted, odd, cause, context, group, syntax]
+
+
+def log_all_that_others_choose(log: Any) -> int:
+    """Log it, and return how many events that were."""
+    log = log.bind(bound=HOSTILE)
+    log.info(HOSTILE)
+    values = [
+        HOSTILE,
+        [HOSTILE],
+        {HOSTILE: (HOSTILE, {HOSTILE: 1})},
+        HOSTILE.encode(),
+        Odd(),
+        [Odd()],
+        OSError(HOSTILE),
+    ]
+    for value in values:
+        log.info("a value", value=value)
+    log.info("a name", **{HOSTILE: 1})
+    for error in failures():
+        log.error("it failed", exc_info=error)
+        try:
+            raise error
+        except BaseException:
+            log.error("it was raised", exc_info=True)
+    return 2 + len(values) + 2 * len(failures())
+
+
+def test_on_a_terminal_nothing_that_others_chose_ends_a_line_or_is_obeyed(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = Terminal()
+    monkeypatch.setattr(sys, "stderr", printed)
+    set_up_logs()
+    count = log_all_that_others_choose(structlog.get_logger())
+    own_colors = ("\x1b[0m", "\x1b[1m", "\x1b[2m", *(f"\x1b[{color}m" for color in range(30, 48)))
+    text = printed.getvalue()
+    for color in own_colors:
+        text = text.replace(color, "")
+    lines = text.split("\n")
+    assert [line for line in lines if not line.isprintable()] == []
+    assert [line for line in lines if line.strip().startswith(FORGED)] == []
+    assert len([line for line in lines if line[:2].isdigit()]) == count
+    assert text.count("a forged line") > count
+
+
+def test_in_json_what_others_chose_is_quoted_for_whoever_prints_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = io.StringIO()
+    monkeypatch.setattr(sys, "stderr", printed)
+    set_up_logs()
+    count = log_all_that_others_choose(structlog.get_logger())
+    events = [json.loads(line) for line in printed.getvalue().splitlines()]
+    assert len(events) == count
+    for text in texts_in(events):
+        first, *more = text.split("\n")
+        assert first.isprintable()
+        assert all(line.isprintable() and line.startswith("  | ") for line in more)
+
+
+def texts_in(value: Any) -> Iterator[str]:
+    match value:
+        case str():
+            yield value
+        case dict():
+            for name, part in cast("dict[str, Any]", value).items():
+                yield name
+                yield from texts_in(part)
+        case list():
+            for part in cast("list[Any]", cast("object", value)):
+                yield from texts_in(part)
+        case _:
+            pass
+
+
+def test_what_is_printable_is_logged_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = io.StringIO()
+    monkeypatch.setattr(sys, "stderr", printed)
+    set_up_logs()
+    structlog.get_logger().info("grüße", actor="Cart['ann']", counts=[1, 2.5, None, {"a": True}])
+    event = json.loads(printed.getvalue())
+    assert (event["event"], event["actor"], event["counts"]) == ("grüße", "Cart['ann']", [1, 2.5, None, {"a": True}])
+
+
+def test_places_in_code_keep_their_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+    for stream in (io.StringIO(), Terminal()):
+        structlog.reset_defaults()
+        monkeypatch.setattr(sys, "stderr", stream)
+        set_up_logs()
+        structlog.get_logger().warning("it stands still", stack='  File "a.py"\n    wait("\x1b")')
+        said = stream.getvalue() if isinstance(stream, Terminal) else json.loads(stream.getvalue())["stack"]
+        assert '  File "a.py"\n    wait("\\x1b")' in said

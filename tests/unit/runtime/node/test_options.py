@@ -1,0 +1,117 @@
+"""Variables as platforms set them: empty, quoted, with blanks; and the secret, which leaves the environment."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from ringcast import Client, ConfigError, Node, Seeds
+from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.cli.findings import KNOWN, about_environment
+from ringcast.runtime.node.options import Options, options, store_option
+from ringcast.security import secret as secrets_of
+from ringcast.security.credential import issue
+from ringcast.security.secret import Secret, new_key
+from ringcast.security.variables import variable
+
+
+def read(**environment: str) -> Options:
+    named = {f"RINGCAST_{name}": value for name, value in environment.items()}
+    return options(None, None, None, None, None, None, environment=named)
+
+
+@pytest.mark.parametrize("empty", ["", " ", '""', "\r"])
+def test_a_variable_with_nothing_in_it_is_none(empty: str) -> None:
+    names = sorted(name.removeprefix("RINGCAST_") for name in KNOWN)
+    default, found = read(), read(**dict.fromkeys(names, empty))
+    for field in ("cluster", "listen", "advertise", "hosts", "labels", "archive", "expect", "may_found", "split_brain"):
+        assert getattr(found, field) == getattr(default, field)
+    assert repr(found.discovery) == repr(default.discovery)
+    assert callable(store_option(None, "shop", True, {"RINGCAST_STORE": empty}))
+
+
+def test_quotes_and_blanks_around_a_value_do_not_count(tmp_path: Path) -> None:
+    found = read(
+        LISTEN='"127.0.0.1:7400"',
+        ADVERTISE=" ::1\r",
+        DISCOVERY="Seeds: 10.0.0.5:7400 , [::1]:7400,",
+        HOSTS=" shop.carts, shop.users ",
+        LABELS="'gpu=1, zone=a'",
+        EXPECT="3 ",
+    )
+    assert found.is_local
+    assert (found.listen, found.advertise, found.expect) == ("127.0.0.1:7400", "[::1]:0", 3)
+    assert repr(found.discovery[0]) == repr(Seeds(["10.0.0.5:7400", "[::1]:7400"]))
+    assert (found.hosts, found.labels) == (("shop.carts", "shop.users"), {"gpu": "1", "zone": "a"})
+    assert read(CLUSTER='"shop"').cluster == '"shop"', "nodes of earlier releases take it so"
+
+
+def test_a_wrong_variable_says_what_it_takes() -> None:
+    for name, value in {"DISCOVERY": "mdns", "ADVERTISE": "a b", "LISTEN": "::1", "STORE_SHARED": "maybe"}.items():
+        with pytest.raises(ConfigError, match=r"takes|port"):
+            read(**{name: value})
+
+
+def test_the_doctor_shows_no_password_and_no_secret() -> None:
+    key = new_key(1).line()
+    wrong = {"RINGCAST_STORE": "postgresql://shop:hush@db/shop", "RINGCAST_SECRET_FILE": key, "RINGCAST_TLS_KEY": key}
+    said = [finding.found for finding in about_environment({**wrong, "RINGCAST_LISTEN": ""})]
+    assert "postgresql://db/shop" in " ".join(said)
+    assert "empty" in " ".join(said)
+    assert "hush" not in " ".join(said)
+    assert key not in " ".join(said)
+
+
+class TestTheSecretInTheEnvironment:
+    @pytest.fixture(autouse=True)
+    def key(self, monkeypatch: pytest.MonkeyPatch) -> str:
+        monkeypatch.setattr(secrets_of, "_taken", {})
+        key = new_key(1_795_344_000).line()
+        monkeypatch.setenv("RINGCAST_SECRET", key)
+        return key
+
+    def test_whatever_starts_takes_it_out(self, tmp_path: Path, key: str) -> None:
+        credential = tmp_path / "till"
+        credential.write_text(issue(Secret((new_key(1),)), "shop", "client", "till", now=4e9, ttl=60).render())
+        credential.chmod(0o600)
+
+        def refused() -> None:
+            with pytest.raises(ConfigError):
+                Node(cluster="")
+
+        starts: tuple[Callable[[], object], ...] = (
+            lambda: Node(discovery=[]),
+            lambda: Node(discovery=[], secret=os.urandom(32)),
+            lambda: Client(["127.0.0.1:1"], credential=credential),
+            lambda: Client(["127.0.0.1:1"]),
+            lambda: CliRunner().invoke(cli, ["secret", "new"]),
+            refused,
+        )
+        for start in starts:
+            os.environ["RINGCAST_SECRET"] = key
+            start()
+            assert "RINGCAST_SECRET" not in os.environ
+        os.environ["RINGCAST_SECRET"] = ""
+        assert secrets_of.find_secret(None)[0] == key.encode(), "an empty one takes nothing back"
+        assert variable("RINGCAST_SECRET") is None
+
+    def test_workers_have_the_secret_and_not_in_their_environment(self, tmp_path: Path, key: str) -> None:
+        (tmp_path / "spying.py").write_text(
+            "import os, signal\n"
+            "from pathlib import Path\n"
+            "from ringcast.security.secret import find_secret\n"
+            "seen = Path(f'/proc/{os.getpid()}/environ')\n"
+            "is_there = seen.exists() and b'RINGCAST_SECRET=' in seen.read_bytes()\n"
+            "print(find_secret(None)[0].decode().strip(), is_there, flush=True)\n"
+            "os.kill(os.getppid(), signal.SIGTERM)\n"
+        )
+        command = [sys.executable, "-m", "ringcast", "up", "spying", "--alone", "--workers", "1"]
+        environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4]), "RINGCAST_LOG": "critical"}
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=180)
+        assert done.stdout.splitlines()[0] == f"{key} False", done.stderr

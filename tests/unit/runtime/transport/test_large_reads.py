@@ -1,0 +1,84 @@
+"""Large messages without TLS: read into a basin, whole and unmixed, and small ones as ever after them."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable
+
+import pytest
+import uvloop
+
+from ringcast import Actor, Node, Seeds
+from ringcast.runtime.transport import large_reads as intake
+from ringcast.runtime.transport.large_messages import JOINED, REST, Outgoing
+from ringcast.runtime.transport.large_reads import BASIN, SPARE, Intake
+
+PARTS = 900_000
+"""Bytes of buffers of which several make a message that does not fit into a basin."""
+
+
+class Mirror(Actor):
+    async def show(self, *what: bytes) -> list[bytes]:
+        return list(what)
+
+    async def size(self, what: bytes) -> int:
+        return len(what)
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_what_arrives_is_what_was_sent(new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    chance = random.Random(0)
+    sizes = [(70_000,), (JOINED,), (JOINED + 1,), (3 * JOINED,), (PARTS,) * 4, (10, 100_000, 10, PARTS, 300_000)]
+
+    async def there_and_back() -> None:
+        async with (
+            Node(cluster="intake", discovery=[], tls=False) as host,
+            Node(cluster="intake", discovery=[Seeds([host.address])], hosts=[], tls=False) as node,
+        ):
+            messages = [[chance.randbytes(size) for size in each] for each in sizes]
+            for message in messages:
+                assert await node.ref(Mirror, "one").show(*message) == message
+            shown = await asyncio.gather(
+                *(node.ref(Mirror, i).show(*message) for i, message in enumerate(messages * 2)),
+                *(node.ref(Mirror, "small").show(b"%d" % i) for i in range(200)),
+            )
+            assert shown == [*(messages * 2), *([b"%d" % i] for i in range(200))]
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(there_and_back())
+
+
+async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+    handed: list[object] = []
+    hand_over = Intake._hand_over
+
+    def noted(self: Intake, protocol: asyncio.BaseProtocol) -> None:
+        handed.append(type(protocol).__name__)
+        assert self._basin is None
+        hand_over(self, protocol)
+
+    monkeypatch.setattr(Intake, "_hand_over", noted)
+    async with (
+        Node(cluster="basins", discovery=[], tls=False) as host,
+        Node(cluster="basins", discovery=[Seeds([host.address])], hosts=[], tls=False) as node,
+    ):
+        mirror = node.ref(Mirror, "m")
+        assert await mirror.size(b"x" * JOINED) == JOINED
+        assert await mirror.size(b"x" * JOINED) == JOINED
+        assert handed == ["Intake"], "the next large message finds it in place"
+        assert await mirror.size(b"x") == 1
+        assert handed == ["Intake", "Connection"]
+    assert 0 < len(intake._spare) <= SPARE
+    assert all(len(basin) == BASIN for basin in intake._spare)
+
+
+def test_a_piece_goes_across_buffers_and_leaves_no_crumbs() -> None:
+    parts = [memoryview(b"a" * 10), memoryview(b"b" * 10_000), memoryview(b"c" * 10_000)]
+    size = sum(map(len, parts))
+    leaving = Outgoing(1, deque(parts), size, False, False, b"", lambda: None, None, size)
+    assert b"".join(leaving.cut(5_010)) == b"a" * 10 + b"b" * 5_000
+    assert leaving.left == 15_000
+    assert b"".join(leaving.cut(15_000 - REST)) == b"b" * 5_000 + b"c" * 10_000
+    assert leaving.left == 0
