@@ -31,7 +31,7 @@ from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
 from ..flow.in_flight import LIGHT, Account, Weighed
 from ..supervision.child_side import PASSING
-from .context import Door
+from .context import ActivationContext
 from .envelope import Envelope
 from .expiry import expire, shed
 from .mailbox import Mailbox, lighten
@@ -43,9 +43,9 @@ from .tasks import tasks_by_cell
 
 if TYPE_CHECKING:
     from ..durable.transaction import Transaction
-    from ..flow.queue_delay import Backlog
-    from ..supervision.children import Family
-    from ..supervision.spawn_state import Life
+    from ..flow.queue_delay import QueueDelay
+    from ..supervision.children import Children
+    from ..supervision.spawn_state import SpawnState
     from .host import Host
     from .idempotency import Remembered
     from .kinds import Kind
@@ -119,9 +119,9 @@ class Cell(Mailbox):
         self.side: dict[int, tuple[Envelope, asyncio.Task[None], float, bool]] | None = None
         self.timers: set[Timer] | None = None
         self.remembered: dict[tuple[str, str], Remembered] | None = None
-        self.children: Family | None = None
+        self.children: Children | None = None
         """What it supervises."""
-        self.life: Life | None = None
+        self.life: SpawnState | None = None
         self.retiring: str | None = None
         self.fault: BaseException | None = None
         self.failures = 0
@@ -129,7 +129,7 @@ class Cell(Mailbox):
         self.pause: asyncio.Future[None] | None = None
         """What `_begin` waits for while it is too early to make the actor."""
         self.last_used = monotonic()
-        self.backlog: Backlog | None = None
+        self.backlog: QueueDelay | None = None
         """What is seen of a queue whose messages wait for long; see `shed`."""
         self.tenure = NOWHERE
         """Where its activation is counted: a partition, or `UNCOUNTED`; see `tenancy`."""
@@ -361,9 +361,9 @@ class Cell(Mailbox):
     def _next_epoch(self) -> int:
         return self.host.next_epoch(self.epoch >> 32)
 
-    def door(self) -> Door:
+    def door(self) -> ActivationContext:
         """Return what stands behind the actor's context."""
-        return Door(self)
+        return ActivationContext(self)
 
     def _furnish(self, actor: Actor) -> None:
         """Give a new actor what it has before its ``__init__`` runs, beside its context."""

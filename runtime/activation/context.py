@@ -10,7 +10,7 @@ from ...actors.ref import ActorRef, is_ref, spawned_path
 from ...actors.reminders import At, Every
 from ...actors.turn import SINK, current_turn
 from ..durable.transaction import open_transaction
-from ..links.sealed_calls import Behalf
+from ..links.sealed_calls import SealedReplies
 from ..supervision.supervisor_side import child_name, leave_out
 from .idempotency import Remembered
 from .ownership import check_run
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .cell import Cell
 
 
-class Door:
+class ActivationContext:
     """The `Activation` behind a context: passes on to the parts of the node that do it."""
 
     __slots__ = ("_cell",)
@@ -74,7 +74,7 @@ class Door:
         sink = turn[2][SINK]
         if isinstance(sink, Remembered):
             sink = sink.first
-        return sink.caller if isinstance(sink, Behalf) else None
+        return sink.caller if isinstance(sink, SealedReplies) else None
 
     def ref(self, cls: type[Any], key: Any) -> Any:
         """Return the ref of a keyed actor."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, CallTimeout, Certainty
 
 from ...actors.messages import Message
-from ..flow.queue_delay import LONG, Backlog
+from ..flow.queue_delay import LONG, QueueDelay
 from ..routing.deadlines import crowded_out, mailbox_full
 from .envelope import Envelope, Sink
 from .mailbox import lighten
@@ -84,7 +84,7 @@ def shed(cell: Cell, now: float, away: float) -> None:
         cell.backlog = None
         return
     if backlog is None:
-        backlog = cell.backlog = Backlog(now, cell.number, left)
+        backlog = cell.backlog = QueueDelay(now, cell.number, left)
     backlog.look(now, cell.number, left, away)
     while queue and backlog.drops(queue[0][5] - now, left, len(queue)):
         envelope = queue.popleft()

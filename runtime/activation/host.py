@@ -40,18 +40,18 @@ from .expiry import cancel_call, stopped
 from .idempotency import Remembered, make_room
 from .kinds import Kind, Kinds
 from .mailbox import Mailbox
-from .ownership import FENCED, Tenancy
+from .ownership import FENCED, Ownership
 from .runner import Runners
 from .streams import Outflow
 from .tasks import tasks_by_cell
 
 if TYPE_CHECKING:
-    from ..durable.node_store import Durability
+    from ..durable.node_store import NodeStore
     from ..routing.router import Router
-    from ..supervision.spawning import Lives
-    from ..supervision.watch_handover import Wills
-    from ..supervision.watched_side import Watched
-    from ..supervision.watcher_side import Watches
+    from ..supervision.spawning import Spawner
+    from ..supervision.watch_handover import WatchHandover
+    from ..supervision.watched_side import WatchedSide
+    from ..supervision.watcher_side import WatcherSide
 
 LATE = 0.02
 """Seconds between two looks at actors that have something to do before their node may leave."""
@@ -77,12 +77,12 @@ class Host:
         self.codec = codec
         self.dead = dead
         self.gate: Gate
-        self.tenancy: Tenancy
-        self.lives: Lives
-        self.watches: Watches
-        self.watched: Watched
-        self.wills: Wills
-        self.durability: Durability
+        self.tenancy: Ownership
+        self.lives: Spawner
+        self.watches: WatcherSide
+        self.watched: WatchedSide
+        self.wills: WatchHandover
+        self.durability: NodeStore
         self.move_seconds = math.inf
         """How long a turn may run on whose actor belongs elsewhere."""
         self.busy_seconds = UNREAD_SECONDS

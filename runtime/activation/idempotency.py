@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary, ref
 
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
-from ..links.sealed_calls import Behalf, Seals
+from ..links.sealed_calls import SealedReplies, Seals
 from .envelope import Sink
 
 KEEP = 24 * 3600.0
@@ -140,7 +140,7 @@ class Remembered:
         self.is_done = True
         first = self.first
         try:
-            if isinstance(first, Behalf):
+            if isinstance(first, SealedReplies):
                 self._value = value = _Sealed(first.seals.seal(value))
                 names = _of_clients.setdefault(first.seals, {})
                 names.setdefault(first.caller.name, _Kept()).add(self, len(value) + _AROUND)
@@ -155,7 +155,7 @@ class Remembered:
     def _answer(self, sink: Sink, number: int, value: Any) -> None:
         if not isinstance(value, _Sealed):
             sink.reply(number, value)
-        elif isinstance(sink, Behalf):
+        elif isinstance(sink, SealedReplies):
             sink.inner.reply(number, bytes(value))
         else:  # a key that begins as those of clients do
             sink.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
@@ -187,4 +187,4 @@ def make_room(remembered: dict[tuple[str, str], Remembered]) -> None:
 
 def _as_they_came(arguments: bytes, sink: Sink) -> bytes:
     """Return the digest that tells a retry from a mistake: a client's is of what it has sent."""
-    return sink.arguments or arguments if isinstance(sink, Behalf) else arguments
+    return sink.arguments or arguments if isinstance(sink, SealedReplies) else arguments

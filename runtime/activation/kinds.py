@@ -64,11 +64,11 @@ class Kind:
         self.looked_for_until = 0.0
         """When to look again whether the class has been imported, if it is not here; monotonic seconds."""
         self.share: Share | None = None
-        """What of it may run here, once this node owned some of it; see `Tenancy`."""
+        """What of it may run here, once this node owned some of it; see `Ownership`."""
         self.why_not_here = "has not imported its class"
         """What errors say of this node if the class is not here."""
         self.is_pledged = False
-        """Whether every partition of the share counts one activation that stands for any number; see `Tenancy`."""
+        """Whether every partition of the share counts one activation that stands for any number; see `Ownership`."""
         self._know(name, actor)
 
     def _know(self, name: str, actor: ActorType | None) -> None:

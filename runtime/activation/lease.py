@@ -8,7 +8,7 @@ a majority of the voters is out of reach it ends, and is not back until that is 
 So what finds the gate closed waits at first: messages in their mailboxes and routes, and what turns have
 said in the links' buffers. That is safe as long as it stays this node's to say. A lease that comes back
 means that no view without this node has been decided; and a partition that is handed over meanwhile is not
-given away before what its turns have said is written (`Tenancy`). After `patience`, a lease's length, it is
+given away before what its turns have said is written (`Ownership`). After `patience`, a lease's length, it is
 refused: messages with NOT_SENT, and answers of turns that have run with MAYBE_EXECUTED. From then on nothing
 waits until the lease is back. A node that has just started waits without refusing.
 
@@ -46,7 +46,7 @@ class Waiting(Protocol):
         ...
 
 
-class Vigil:
+class LeaseWatch:
     """Watches over one node's lease, on the actors' loop."""
 
     def __init__(self, node_id: str, gate: Gate, patience: float) -> None:
@@ -217,7 +217,7 @@ class Vigil:
 class _Pause:
     """Somebody who waits for the lease."""
 
-    def __init__(self, vigil: Vigil) -> None:
+    def __init__(self, vigil: LeaseWatch) -> None:
         """Begin to wait."""
         self.over: asyncio.Future[None] = vigil.loop.create_future()
         self._vigil = vigil

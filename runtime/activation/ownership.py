@@ -29,7 +29,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS, Share
-from .lease import Vigil
+from .lease import LeaseWatch
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -51,10 +51,10 @@ _NUMBERS: Final = tuple(range(PARTITIONS))
 """One object for each partition: an int of its own for each activation would take memory."""
 
 
-class Tenancy:
+class Ownership:
     """What may run on one node."""
 
-    def __init__(self, node_id: str, kinds: Kinds, gate: Gate, vigil: Vigil) -> None:
+    def __init__(self, node_id: str, kinds: Kinds, gate: Gate, vigil: LeaseWatch) -> None:
         """Own nothing; the node sets `host`, `shares` and `emptied` before the first message.
 
         Args:

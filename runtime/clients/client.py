@@ -29,18 +29,18 @@ from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
 from ..activation.host import Host
 from ..activation.kinds import Kind, Kinds
-from ..activation.lease import Vigil
+from ..activation.lease import LeaseWatch
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..links.calls import Call, Parcel
 from ..logs.setup import set_up_logs
 from ..routing.deadlines import GATEWAY
-from ..routing.incoming import Arrivals
+from ..routing.incoming import Incoming
 from ..routing.router import Router
 from ..transport import frames as wire
 from ..transport.connection import Connection
-from ..transport.peer_limits import Allowance
-from .credentials import Papers
+from ..transport.peer_limits import PeerLimits
+from .credentials import ClientCredentials
 from .uplink import IN_FLIGHT_BYTES, GatewayLink, Uplink
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class Client:
         if not where:
             raise ConfigError("a client takes the address of at least one node, such as Client(['10.0.0.5:7400'])")
         set_up_logs()
-        papers = Papers(credential, secret, cluster)
+        papers = ClientCredentials(credential, secret, cluster)
         self.name = papers.credential().identity.name
         me = f"client-{self.name}-{uuid.uuid4().hex[:6]}"
         self._router = router = _Router(me, ask_timeout)
@@ -116,10 +116,10 @@ class Client:
         self._kinds = _Kinds(me, router)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = Host(me, router, self._kinds, codec, self.dead_letters)
-        arrivals = Arrivals(me, host, router)
+        arrivals = Incoming(me, host, router)
         router.host = router.routes.host = host
         router.routes.arrivals = arrivals
-        allowance = Allowance(
+        allowance = PeerLimits(
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,
             in_flight_bytes=IN_FLIGHT_BYTES,
@@ -275,7 +275,7 @@ class _Router(Router):
     def __init__(self, me: str, ask_timeout: float) -> None:
         gate = Gate()
         gate.grant(math.inf)  # a client has no actors, and needs no lease
-        super().__init__(me, ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES, gate, Vigil(me, gate, math.inf))
+        super().__init__(me, ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES, gate, LeaseWatch(me, gate, math.inf))
 
     def aim(self, ref: ActorRef, message: Message) -> Route:
         """See `Router.aim`; a client that was closed is no node."""

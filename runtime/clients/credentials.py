@@ -26,7 +26,7 @@ from ...security.redaction import shown
 from ...security.secret import Secret, Where, find_secret, take_secret
 from ...security.variables import variable
 
-__all__ = ["OWN_NAME", "Papers"]
+__all__ = ["OWN_NAME", "ClientCredentials"]
 
 OWN_NAME = "local"
 """The name of a client that issues itself a credential."""
@@ -90,7 +90,7 @@ class _Issued:
         return made
 
 
-class Papers:
+class ClientCredentials:
     """The credential of one client, and whom it believes.
 
     Attributes:

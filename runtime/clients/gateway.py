@@ -31,8 +31,8 @@ from ...security.identity import Identity
 from ..links.revocation import Review, refusal, withdraw
 from ..transport import frames as wire
 from ..transport.connection import Connection
-from ..transport.peer_limits import Allowance
-from ..transport.pending_handshakes import Greeting
+from ..transport.peer_limits import PeerLimits
+from ..transport.pending_handshakes import PendingHandshakes
 from .budget import Budget
 from .client_link import ClientLink, Relayed
 from .pace import Pace, PacedTunnel, Ration
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from ..config import NodeConfig
     from ..links.authorization import Guard
     from ..links.sealed_calls import Seals
-    from ..routing.incoming import Arrivals
+    from ..routing.incoming import Incoming
     from ..routing.router import Router
     from ..routing.routes import Route
 
@@ -63,7 +63,7 @@ class Gateway:
         codec: Codec,
         router: Router,
         host: Host,
-        arrivals: Arrivals,
+        arrivals: Incoming,
         guard: Guard,
         seals: Seals,
     ) -> None:
@@ -83,7 +83,7 @@ class Gateway:
         self._budgets: dict[str, Budget] = {}
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
-        self._greeting = Greeting(config, lambda: host.kinds.members)
+        self._greeting = PendingHandshakes(config, lambda: host.kinds.members)
         self._review = None if guard._authorize is None else Review(host, self._ask_again)
         self._is_leaving = False
         self._gone = asyncio.Event()
@@ -110,7 +110,7 @@ class Gateway:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         config = self.config
         connection = Connection(
-            self._opened, self._greeted, self._ended, config.bulk_window_bytes, Allowance.for_clients(config)
+            self._opened, self._greeted, self._ended, config.bulk_window_bytes, PeerLimits.for_clients(config)
         )
         self._greeting.add(connection, sock)
         try:

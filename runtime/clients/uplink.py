@@ -45,7 +45,7 @@ from ..transport.connection import Connection
 if TYPE_CHECKING:
     from ..links.authorization import Sieve
     from ..routing.router import Router
-    from .credentials import Papers
+    from .credentials import ClientCredentials
 
 HANDSHAKE = 3.0
 """Seconds for one node to answer."""
@@ -179,7 +179,7 @@ class Uplink:
     def __init__(
         self,
         where: Sequence[str | Source],
-        papers: Papers,
+        papers: ClientCredentials,
         router: Router,
         make_connection: Callable[..., Connection],
         max_message_bytes: int,

@@ -24,7 +24,7 @@ from .extensions import Code, TakeApart
 if TYPE_CHECKING:
     import numpy as np
 
-Bulk = Callable[[memoryview], object]
+LargeIncoming = Callable[[memoryview], object]
 """Takes C-contiguous memory of format ``B``; returns what stands for it among the parts."""
 
 
@@ -36,7 +36,7 @@ _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 BUFFER_CODES = frozenset({Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})
 
 
-def take_apart_buffer(cls: type, bulk: Bulk) -> TakeApart | None:
+def take_apart_buffer(cls: type, bulk: LargeIncoming) -> TakeApart | None:
     """Return how values of exactly `cls` are taken apart; None if it is no type of raw memory."""
     if cls is bytearray:
         return Code.BYTEARRAY, lambda value: bulk(memoryview(value))
@@ -77,7 +77,7 @@ def _whole(data: bytes | memoryview) -> object:
     return owner if isinstance(owner, bytes | bytearray) and len(owner) == len(data) else data
 
 
-def _memoryview_parts(view: memoryview, bulk: Bulk) -> list[object]:
+def _memoryview_parts(view: memoryview, bulk: LargeIncoming) -> list[object]:
     flat = view.cast("B") if view.c_contiguous else memoryview(view.tobytes())
     return [view.format, list(view.shape or ()), view.readonly, bulk(flat)]
 
@@ -93,7 +93,7 @@ def _memoryview(format: Any, shape: list[int], readonly: bool, data: bytes | mem
     return cast("memoryview", flat)
 
 
-def _array_parts(array: np.ndarray[Any, Any], bulk: Bulk) -> list[object]:
+def _array_parts(array: np.ndarray[Any, Any], bulk: LargeIncoming) -> list[object]:
     if array.dtype.hasobject:
         raise CodecError("a numpy array of Python objects cannot travel; send a list")
     numpy = _numpy()

@@ -42,16 +42,16 @@ from ...actors.durable import DurableActor
 from ...actors.reminders import At, Every
 from ...actors.turn import current_turn
 from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
-from ..activation.context import Door
+from ..activation.context import ActivationContext
 from ..activation.envelope import Envelope
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
 from ..activation.outcomes import fitting
 from ..activation.runner import DONE, Suspended
 from ..stores import Claimed, Reply, Write, Written
-from .inline_save import Raised, Saving
+from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
 from .reminder import Reminder
-from .reminders import Alarms
+from .reminders import Reminders
 from .row_names import reply_key
 from .transaction import Transaction, open_transaction
 
@@ -101,7 +101,7 @@ class DurableCell(Cell):
         self.transaction: Transaction | None = None
         self.is_saving = False
         self._durability = host.durability
-        self.alarms = Alarms(self)
+        self.alarms = Reminders(self)
         self._row = self._durability.row_of(kind.actor, key)
         self._form = self._durability.form_of(kind.actor)
         self._claimed: Claimed | None = None
@@ -257,7 +257,7 @@ class DurableCell(Cell):
             return NOT_NOW  # there it is said to whom it belongs
         if write is None:
             return self.concluded(runner)
-        saving = Saving(self, runner, write)
+        saving = InlineSave(self, runner, write)
         self.is_saving = True
         begin(write, saving)
         return saving.given()
@@ -601,7 +601,7 @@ class DurableCell(Cell):
             self._durability.expect(self.kind, self.key, due)
 
 
-class DurableDoor(Door):
+class DurableDoor(ActivationContext):
     """What stands behind the context of a durable actor."""
 
     __slots__ = ("_durable",)

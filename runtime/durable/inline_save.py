@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from ..activation.runner import Job, Runner
     from .durable_cell import DurableCell
 
-__all__ = ["Raised", "Saving"]
+__all__ = ["InlineSave", "Raised"]
 
 
-class Saving:
+class InlineSave:
     """One such turn. It is what the store tells, and what the runner may have to await."""
 
     __slots__ = ("_answer", "_cell", "_is_begun", "_runner", "_value", "_write")

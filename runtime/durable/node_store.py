@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from .store_use import Use
     from .store_user import StoreUser
 
-__all__ = ["KEEP_ROUND", "Durability"]
+__all__ = ["KEEP_ROUND", "NodeStore"]
 
 KEEP_ROUND = 256
 """Remembered replies of one actor between two looks at whether there are too many."""
@@ -53,7 +53,7 @@ PRUNE = 3600.0
 _FIRST_WAIT, _LONGEST_WAIT = 0.1, 2.0
 
 
-class Durability:
+class NodeStore:
     """A node's store, and what the node does with it."""
 
     def __init__(

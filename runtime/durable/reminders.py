@@ -22,7 +22,7 @@ from .reminder import Reminder
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
 
-__all__ = ["Alarms"]
+__all__ = ["Reminders"]
 
 ALARM_MAX = 3600.0
 """Seconds that the loop's timer is set ahead, at most: the wall clock may be put right meanwhile. Also the pause of a
@@ -32,7 +32,7 @@ UNLEASED = 0.5
 """Seconds until it is looked again whether this node has a lease."""
 
 
-class Alarms:
+class Reminders:
     """See the module.
 
     Attributes:

@@ -36,7 +36,7 @@ HORIZON: Final = 0.5
 """Seconds after which what was counted before counts half."""
 
 
-class Backlog:
+class QueueDelay:
     """What has been seen of one queue since its head was found to have waited for long."""
 
     __slots__ = ("_begun", "_is_behind", "_looked", "_since", "_spare", "_turn", "longest")

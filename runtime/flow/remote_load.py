@@ -56,7 +56,7 @@ CALM: Final = 5.0
 """Seconds without a refusal or a limit that passed, after which a strain is over."""
 
 
-class Strain:
+class RemoteLoad:
     """How far one actor is behind, as seen from this node."""
 
     __slots__ = ("_answered", "_busy", "_part", "_seen", "_until", "ahead")

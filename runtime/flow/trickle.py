@@ -20,7 +20,7 @@ FEW: Final = 16
 """Messages that one actor may have on loan."""
 
 
-class Loans:
+class Trickle:
     """What one peer has on loan, by the route to each actor."""
 
     def __init__(self) -> None:

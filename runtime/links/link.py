@@ -2,7 +2,7 @@
 
 It outlives connections: while there is none, the router's messages wait in their routes. What arrives
 is dispatched here: answers to the router's calls, requests to cells; what is not the common case goes to
-`Arrivals`. What leaves is gathered and written by the half of it that is an `Outlet`.
+`Incoming`. What leaves is gathered and written by the half of it that is an `Outbound`.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from ..activation.envelope import Envelope
 from ..activation.runner import SLICE
 from ..codec.codec import Codec
 from ..flow.in_flight import LIGHT, SMALL_BATCH, Account, Weighed
-from ..flow.trickle import Loans
+from ..flow.trickle import Trickle
 from ..routing.deadlines import not_held_back
 from ..routing.routes import Route
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
 from .calls import Call, Parcel, unencodable
-from .outbound import HEARING, NO, Outlet
+from .outbound import HEARING, NO, Outbound
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind
-    from ..routing.incoming import Arrivals
+    from ..routing.incoming import Incoming
     from ..routing.router import Router
     from ..transport.connection import Connection
     from .authorization import Sieve
@@ -48,7 +48,7 @@ CANCELLED_MAX = 65_536
 """Such cancels that are remembered of one peer; the oldest gives way."""
 
 
-class Link(Outlet):
+class Link(Outbound):
     """This node's side of the traffic with one peer."""
 
     def __init__(
@@ -56,7 +56,7 @@ class Link(Outlet):
         peer: str,
         node_id: str,
         router: Router,
-        arrivals: Arrivals,
+        arrivals: Incoming,
         codec: Codec,
         connect: Callable[[Link], None],
         learn: Callable[[str, bytes | None], Kind],
@@ -80,7 +80,7 @@ class Link(Outlet):
         """What the peer's messages take that wait here."""
         self.is_held = False
         """Whether new messages to the peer wait in their routes."""
-        self.loans = Loans()
+        self.loans = Trickle()
         """Those that do not."""
         self._holders: set[str] = set()
         self._size = 0

@@ -26,7 +26,7 @@ from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
 from .calls import PLAIN, Parcel, unencodable
 
 if TYPE_CHECKING:
-    from ..routing.incoming import Arrivals
+    from ..routing.incoming import Incoming
     from ..routing.router import Router
     from ..routing.routes import Route
     from ..transport.connection import Connection
@@ -41,7 +41,7 @@ NO, HEARING, TICK = range(3)
 """Until when frames are gathered: they are not; until all is taken in that has arrived; until the tick's end."""
 
 
-class Outlet:
+class Outbound:
     """What this node says to one peer."""
 
     account: Account
@@ -52,7 +52,7 @@ class Outlet:
         peer: str,
         node_id: str,
         router: Router,
-        arrivals: Arrivals,
+        arrivals: Incoming,
         codec: Codec,
         blob: Callable[[str], bytes | None],
     ) -> None:

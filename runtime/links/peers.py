@@ -47,8 +47,8 @@ from ..clients.uplink import framed
 from ..codec.codec import Codec
 from ..transport.connection import Connection
 from ..transport.frames import BYE, PROTOCOL
-from ..transport.peer_limits import Allowance
-from ..transport.pending_handshakes import Greeting
+from ..transport.peer_limits import PeerLimits
+from ..transport.pending_handshakes import PendingHandshakes
 from .certificate_renewal import Pledges
 from .link import Link
 
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..config import NodeConfig
-    from ..routing.incoming import Arrivals
+    from ..routing.incoming import Incoming
     from ..routing.router import Router
 
 FIRST_RETRY = 0.05
@@ -76,7 +76,7 @@ class Peers:
         plain_codec: Codec,
         router: Router,
         host: Host,
-        arrivals: Arrivals,
+        arrivals: Incoming,
     ) -> None:
         """Know what the handshake tells; the member's address and incarnation come with the view."""
         self.node_id = trust.node_id
@@ -86,7 +86,7 @@ class Peers:
         self.router = router
         self.host = host
         self.arrivals = arrivals
-        self.allowance = Allowance.for_nodes(config)
+        self.allowance = PeerLimits.for_nodes(config)
         self.incarnation = 0
         self.address = ""
         self.links: dict[str, Link] = {}
@@ -100,7 +100,7 @@ class Peers:
         self._last_dial = 0
         self._lingering: dict[Link, None] = {}
         """Links to members that have left, until they close them."""
-        self._greeting = Greeting(config, lambda: host.kinds.members)
+        self._greeting = PendingHandshakes(config, lambda: host.kinds.members)
         self._pledges = Pledges(trust, config.handshake_timeout)
         self._known: dict[str, bool] = {}
         """The members, and which of them are leaving."""

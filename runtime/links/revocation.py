@@ -23,7 +23,7 @@ from ..activation.envelope import Envelope, Sink
 from ..activation.expiry import cancel_call
 from ..activation.idempotency import Remembered
 from .link import Link
-from .sealed_calls import Behalf
+from .sealed_calls import SealedReplies
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -112,10 +112,12 @@ def _envelopes(cell: Cell) -> list[Envelope]:
 
 def _caller(asker: Sink, cluster: str) -> Identity | None:
     """Return whom a call of another node is for; None for one of this node, or of one of its own clients."""
-    link: object = asker.inner if isinstance(asker, Behalf) else asker
+    link: object = asker.inner if isinstance(asker, SealedReplies) else asker
     if not isinstance(link, Link):
         return None
-    return asker.caller if isinstance(asker, Behalf) else link.identity or Identity(NODE, cluster, link.peer, b"")
+    return (
+        asker.caller if isinstance(asker, SealedReplies) else link.identity or Identity(NODE, cluster, link.peer, b"")
+    )
 
 
 def withdraw(cell: Cell, asker: Sink, number: int) -> None:

@@ -9,7 +9,7 @@ Seals are made and opened without pickle, whatever two nodes allow one another, 
 client's bytes is bounded (`Bounds`). A reference to a class that no member hosts is refused: a node
 would have to remember its name.
 
-At the owner a `Behalf` is the sink of such a call: it seals the answers, knows the client, and stands
+At the owner a `SealedReplies` is the sink of such a call: it seals the answers, knows the client, and stands
 for the sink that leads to the gateway, so that a cancel or a PULL from there finds the call. A told
 message has one too: what it raises goes back as a dead letter, and does not fail the actor. A client
 could otherwise drop any activation that it may tell something.
@@ -157,7 +157,7 @@ def check_exposed(message: Message, key: Any) -> None:
         )
 
 
-class Behalf:
+class SealedReplies:
     """The sink of a call that a gateway makes for a client."""
 
     __slots__ = ("arguments", "caller", "inner", "is_told", "packed", "peer", "seals")
@@ -183,7 +183,7 @@ class Behalf:
 
     def __eq__(self, other: object) -> bool:
         """Stand for the inner sink: who cancels there means the calls here."""
-        return other is self.inner or (isinstance(other, Behalf) and other.inner is self.inner)
+        return other is self.inner or (isinstance(other, SealedReplies) and other.inner is self.inner)
 
     def __hash__(self) -> int:
         """Hash as the inner sink."""

@@ -38,25 +38,25 @@ from ...security.material import Certificates
 from ...security.secret import Where
 from ..activation.host import Host
 from ..activation.kinds import Kinds
-from ..activation.lease import Vigil
-from ..activation.ownership import Tenancy
+from ..activation.lease import LeaseWatch
+from ..activation.ownership import Ownership
 from ..clients.gateway import Gateway
 from ..codec.codec import Codec
 from ..config import NodeConfig
-from ..durable.node_store import Durability
+from ..durable.node_store import NodeStore
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize, Guard
 from ..links.peers import Peers
 from ..links.sealed_calls import Seals
 from ..logs.setup import set_up_logs
-from ..routing.incoming import Arrivals
-from ..routing.node_calls import System
+from ..routing.incoming import Incoming
+from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
 from ..stores import Store
-from ..supervision.spawning import Lives
-from ..supervision.watch_handover import Wills
-from ..supervision.watched_side import Watched
-from ..supervision.watcher_side import Watches
+from ..supervision.spawning import Spawner
+from ..supervision.watch_handover import WatchHandover
+from ..supervision.watched_side import WatchedSide
+from ..supervision.watcher_side import WatcherSide
 from ..transport.peer_limits import client_bounds
 from ..transport.pending_handshakes import admission_of
 from .control import Control
@@ -211,7 +211,7 @@ class Node:
         config = self._config
         self._profile = profile = config.membership_profile(is_local=self._options.is_local)
         self._gate = gate = Gate()
-        self._vigil = vigil = Vigil(self.id, gate, profile.lease)
+        self._vigil = vigil = LeaseWatch(self.id, gate, profile.lease)
         self._groups = groups = Groups(self._options.quorum)
         router, earlier = self._router, vars(self._router).get("routes")
         Router.__init__(
@@ -231,12 +231,12 @@ class Node:
         kinds = Kinds(self.id, router, allows_pickle, groups)
         kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
         self._host = host = Host(self.id, router, kinds, self._codec, self.dead_letters)
-        self._tenancy = tenancy = Tenancy(self.id, kinds, gate, vigil)
+        self._tenancy = tenancy = Ownership(self.id, kinds, gate, vigil)
         host.gate, host.tenancy, host.move_seconds, tenancy.host = gate, tenancy, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
-        self._arrivals = arrivals = Arrivals(self.id, host, router)
+        self._arrivals = arrivals = Incoming(self.id, host, router)
         self._peers = Peers(self._trust, config, self._codec, plain, router, host, arrivals)
-        self._system = system = System(self.id, router, host, config.ask_timeout)
+        self._system = system = NodeCalls(self.id, router, host, config.ask_timeout)
         system.peers = self._peers
         routes = router.routes
         router.host = routes.host = host
@@ -245,9 +245,15 @@ class Node:
         arrivals.seals = seals = self._make_seals()
         arrivals.guard = guard = Guard(self.id, self._options.cluster, self._authorize)
         self._gateway = Gateway(self._trust, config, plain, router, host, arrivals, guard, seals)
-        host.lives = Lives(host, system, config.root, seed=zlib.crc32(self.id.encode()), patience=config.drain_timeout)
-        host.watches, host.watched, host.wills = Watches(host, system), Watched(host, system), Wills(host, system)
-        host.durability = self._durability = Durability(
+        host.lives = Spawner(
+            host, system, config.root, seed=zlib.crc32(self.id.encode()), patience=config.drain_timeout
+        )
+        host.watches, host.watched, host.wills = (
+            WatcherSide(host, system),
+            WatchedSide(host, system),
+            WatchHandover(host, system),
+        )
+        host.durability = self._durability = NodeStore(
             host,
             plain,
             self._store,

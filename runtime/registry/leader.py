@@ -34,7 +34,7 @@ from ringcast.values import dataclass
 from ...actors.supervision import TEMPORARY
 from ...discovery.member import Identity, View
 from .messages import Word
-from .replicas import BATCH, NEVER, Copies, CopyEffect, IsKept, Send, Settled
+from .replicas import BATCH, NEVER, CopyEffect, IsKept, Replicas, Send, Settled
 from .rows import Notes, Row, RowId, partition_of_path
 
 __all__ = [
@@ -43,7 +43,7 @@ __all__ = [
     "Claimed",
     "Effect",
     "Gone",
-    "Keeper",
+    "Leader",
     "Located",
     "Moved",
     "Noted",
@@ -159,12 +159,12 @@ class Stopping:
 Effect = Send | Answer | Place | Begin | Stopping
 
 
-class Keeper:
+class Leader:
     """Decides about the rows that one member leads."""
 
     def __init__(self, node_id: str) -> None:
         """Start with nothing, and without a view."""
-        self.copies = Copies(node_id)
+        self.copies = Replicas(node_id)
         self.why: dict[RowId, str] = {}
         """Why a row has no host; for people."""
         self.restarts = 0

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..routing.routes import Route
-    from .registry import Register
+    from .registry import Registry
 
 AGAIN = 0.005
 """Seconds until the keeper is asked again about an actor that has just left this node."""
@@ -32,10 +32,10 @@ Sought = tuple["Link | None", Envelope, int, "str | None"]
 """The link over which a message came, the message, how often it was sent on, its idempotency key."""
 
 
-class Seeker:
+class Locator:
     """Finds the actors of one node's messages."""
 
-    def __init__(self, host: Host, register: Register) -> None:
+    def __init__(self, host: Host, register: Registry) -> None:
         """Belong to one node."""
         self._host = host
         self._register = register

@@ -1,4 +1,4 @@
-"""The register of spawned actors on one node: what its `Keeper` decides is carried out, and others are asked.
+"""The register of spawned actors on one node: what its `Leader` decides is carried out, and others are asked.
 
 The keepers' words to one member are gathered for a tick of the loop and sent together. A newcomer and all
 others have something to say to each other in the moment in which it is let in; that they do not all dial
@@ -38,7 +38,7 @@ from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import Identity, View
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.ring import key_hash, partition_of
-from ..routing.locations import Whereabouts
+from ..routing.locations import Locations
 from .leader import (
     LEAVES,
     Answer,
@@ -46,7 +46,7 @@ from .leader import (
     Claimed,
     Effect,
     Gone,
-    Keeper,
+    Leader,
     Located,
     Moved,
     Noted,
@@ -63,8 +63,8 @@ from .rows import Notes, Row, RowId, notes_from_wire, partition_of_path, row_fro
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..routing.node_calls import System
-    from ..supervision.spawning import Lives
+    from ..routing.node_calls import NodeCalls
+    from ..supervision.spawning import Spawner
 
 PATIENCE = 10.0
 """Seconds that a question waits at a keeper before it is asked again."""
@@ -98,16 +98,16 @@ class HasEnded(Unreachable):
     """A spawned actor has no row any more: its keepers know it as ended."""
 
 
-class Register:
+class Registry:
     """One node's part in the register of spawned actors."""
 
-    def __init__(self, host: Host, system: System) -> None:
+    def __init__(self, host: Host, system: NodeCalls) -> None:
         """Belong to one node; the node sets `lives`."""
-        self.lives: Lives
-        self.whereabouts = Whereabouts(host.node_id, host.kinds)
+        self.lives: Spawner
+        self.whereabouts = Locations(host.node_id, host.kinds)
         self._host = host
         self._system = system
-        self._keeper = Keeper(host.node_id)
+        self._keeper = Leader(host.node_id)
         self._tokens = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Reply]] = {}
         self._words: dict[str, list[Word]] = {}

@@ -37,7 +37,7 @@ from ...discovery.partitions.ring import Ring
 from .messages import Digests, Fetch, Forget, Heard, Kept, Offer, Put, Rows, Safe, Same, Word
 from .rows import Row, RowId, Version, partition_of_path
 
-__all__ = ["BATCH", "COPIES", "REPEAT", "Copies", "Copy", "CopyEffect", "IsKept", "Send", "Settled"]
+__all__ = ["BATCH", "COPIES", "REPEAT", "Copy", "CopyEffect", "IsKept", "Replicas", "Send", "Settled"]
 
 COPIES = 3
 """Members that keep a row: it outlives any two of them."""
@@ -132,7 +132,7 @@ class _Lead:
     unequal: set[str] = field(default_factory=set[str])
 
 
-class Copies:
+class Replicas:
     """One member's copies."""
 
     def __init__(self, node_id: str) -> None:

@@ -26,7 +26,7 @@ GATEWAY = "gateway"
 """The peer of a client's only link: stands for the node that is connected, whichever it is."""
 
 if TYPE_CHECKING:
-    from ..flow.remote_load import Strain
+    from ..flow.remote_load import RemoteLoad
     from .routes import Route
 
 SWEEP = 0.025
@@ -39,7 +39,7 @@ OLDEST = 1000
 """Calls of which one sweep asks whether they have waited for long: where limits are short, it would ask of all."""
 
 
-class Limits:
+class Deadlines:
     """Watches the limits of one node's calls."""
 
     def __init__(
@@ -48,7 +48,7 @@ class Limits:
         calls: dict[int, Call],
         ask_where: Callable[[Call], bool],
         are_slow: Callable[[Collection[Call], Collection[Call], float], None],
-        are_crowded: Callable[[Route, float], Strain],
+        are_crowded: Callable[[Route, float], RemoteLoad],
         ask_timeout: float,
     ) -> None:
         """Watch `calls`.
@@ -207,7 +207,7 @@ def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
     )
 
 
-def not_in_time(route: Route, message: Message, strain: Strain, left: float, node_id: str) -> MailboxFull:
+def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float, node_id: str) -> MailboxFull:
     """Return what a sender gets whose call would not be answered in time, for too many are ahead of it."""
     return MailboxFull(
         f"{route.name} has more to do than it can: {message.name} was not sent, for {strain.ahead} calls of this node "
@@ -221,7 +221,7 @@ def not_in_time(route: Route, message: Message, strain: Strain, left: float, nod
     )
 
 
-def no_room_in_time(route: Route, message: Message, crowd: Strain, limit: float, node_id: str) -> MailboxFull:
+def no_room_in_time(route: Route, message: Message, crowd: RemoteLoad, limit: float, node_id: str) -> MailboxFull:
     """Return what a teller gets whose message would not find room in time, for too many wait for it already."""
     return MailboxFull(
         f"{route.name} has a full mailbox: {message.name} was not sent, for {crowd.ahead} messages of this node wait "

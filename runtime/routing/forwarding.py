@@ -17,7 +17,7 @@ from ...actors.ref import display
 from ..activation.envelope import Envelope
 from ..activation.streams import StreamDeadline
 from ..links.calls import Parcel
-from ..links.sealed_calls import PASSING, Behalf
+from ..links.sealed_calls import PASSING, SealedReplies
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Onward(Parcel):
             once: Its idempotency key.
         """
         # Not the parcel's own `__init__`: it would set the frame.
-        self.message = PASSING if isinstance(envelope[3], Behalf) else envelope[0]
+        self.message = PASSING if isinstance(envelope[3], SealedReplies) else envelope[0]
         self.number = 0
         self.taken = None
         self.is_sent = self.is_again = self.is_nested = False
@@ -106,7 +106,7 @@ class Onward(Parcel):
             ttl = None if deadline == math.inf else max(int((deadline - monotonic()) * 1000), 0)
         if sink is None:
             return [wire.TELL_X, message.number, key, view, [list(args), kwargs or {}, ttl, trace, hops]]
-        if isinstance(sink, Behalf):
+        if isinstance(sink, SealedReplies):
             sealed = args if type(args) is bytes else sink.seals.seal([list(args), kwargs or {}])
             meta = [sealed, sink.packed, sink.is_told, trace, sink.peer, hops, self.once]
             return [wire.FOR_CLIENT, number, self.kind.name, message.name, key, ttl, view, meta]

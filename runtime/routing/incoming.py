@@ -23,7 +23,7 @@ from ..activation.envelope import Envelope
 from ..activation.mailbox import burden, lighten
 from ..activation.streams import StreamDeadline
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
-from ..links.sealed_calls import Behalf, ErrorSink, Seals, check_exposed, named_message
+from ..links.sealed_calls import ErrorSink, SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
 from .forwarding import Onward
 
@@ -54,7 +54,7 @@ CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
 Verb = Callable[..., Awaitable[Any]]
 
 
-class Arrivals:
+class Incoming:
     """Takes in what peers send, apart from the hot path in `Link.receive`."""
 
     def __init__(self, node_id: str, host: Host, router: Router) -> None:
@@ -157,7 +157,7 @@ class Arrivals:
             check_key(key)
         kind = self.host.kinds.named(class_name)
         message = kind.message(method) or named_message(class_name, method)
-        sink = Behalf(self._sink(link, origin, number), packed, is_told, self.seals)
+        sink = SealedReplies(self._sink(link, origin, number), packed, is_told, self.seals)
         if once is not None:
             sink.arguments = hashlib.sha256(sealed).digest()
         deadline = math.inf if ttl is None else monotonic() + ttl * 0.001

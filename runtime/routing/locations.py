@@ -21,7 +21,7 @@ OVER_MAX = 10_000
 """Actors that have ended here, and had no row, of which that is remembered; of others the keeper is asked."""
 
 
-class Whereabouts:
+class Locations:
     """Where the spawned actors are that this node has to do with."""
 
     def __init__(self, node_id: str, kinds: Kinds) -> None:

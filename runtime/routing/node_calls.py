@@ -29,7 +29,7 @@ SYSTEM = "ringcast"
 _MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
 
 
-class System:
+class NodeCalls:
     """Calls between nodes."""
 
     def __init__(self, node_id: str, router: Router, host: Host, timeout: float) -> None:

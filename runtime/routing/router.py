@@ -43,14 +43,14 @@ from ..links.calls import PLAIN, SCALARS, Call, LocalSink, Parcel, StreamCall, u
 from ..links.outbound import FLUSH_AT
 from ..transport import frames as wire
 from ..transport.frames import PIECE_BYTES, TELL  # names of the module itself: looked up for each message
-from .deadlines import Limits, no_time
+from .deadlines import Deadlines, no_time
 from .routes import Route, Routes
 
 if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.lease import Vigil
+    from ..activation.lease import LeaseWatch
 
 
 _FOREVER = math.inf
@@ -75,7 +75,7 @@ class Router:
         in_flight_bytes: int,
         link_in_flight_bytes: int,
         gate: Gate,
-        vigil: Vigil,
+        vigil: LeaseWatch,
     ) -> None:
         """Start with no view; the node sets the parts and the loop before the first call."""
         self.node_id = node_id
@@ -94,7 +94,9 @@ class Router:
         self.sink = self.routes.sink = LocalSink(self, node_id)
         self.holding: dict[object, weakref.WeakSet[Inflow]] = {}
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
-        self.limits = Limits(node_id, self.calls, self._ask_where, self.routes.slow, self.routes.crowded, ask_timeout)
+        self.limits = Deadlines(
+            node_id, self.calls, self._ask_where, self.routes.slow, self.routes.crowded, ask_timeout
+        )
 
     # ---- the verbs -----------------------------------------------------------------------------
 
@@ -347,7 +349,7 @@ class Router:
             route.credit -= 1
             out = link._out
             if link._gathers and len(out) < ALMOST and message.number in link._defined:
-                out.append(frame)  # `Outlet.send` of what only adds to what is gathered, written out
+                out.append(frame)  # `Outbound.send` of what only adds to what is gathered, written out
             else:
                 link.send(message, frame)
             connection = link.connection

@@ -22,7 +22,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, N
 from ...actors.ref import display, is_spawned
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
-from ..flow.remote_load import Strain
+from ..flow.remote_load import RemoteLoad
 from ..links.calls import Call, Parcel
 from ..transport import frames as wire
 from .deadlines import no_room_in_time, not_in_time
@@ -31,9 +31,9 @@ from .forwarding import Onward
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
-    from ..activation.lease import Vigil
+    from ..activation.lease import LeaseWatch
     from ..links.link import Link
-    from .incoming import Arrivals
+    from .incoming import Incoming
 
 IDLE = 30.0
 """Seconds after which a route that is not used is forgotten."""
@@ -86,9 +86,9 @@ class Route:
         self.waiting: deque[Parcel] = NOTHING
         """Messages that wait to be sent; `wait` puts them there."""
         self.used = 0.0
-        self.strain: Strain | None = None
+        self.strain: RemoteLoad | None = None
         """What is seen of an actor that lets limits pass; None for others."""
-        self.crowd: Strain | None = None
+        self.crowd: RemoteLoad | None = None
         """The same of told messages that wait for room."""
 
     def wait(self, parcel: Parcel) -> None:
@@ -111,12 +111,12 @@ def _is_counted(call: Call) -> bool:
 class Routes:
     """The routes of one node, and what waits in them."""
 
-    def __init__(self, node_id: str, calls: dict[int, Call], vigil: Vigil) -> None:
+    def __init__(self, node_id: str, calls: dict[int, Call], vigil: LeaseWatch) -> None:
         """Start with no view; the node sets the loop and the parts before the first call."""
         self.loop: asyncio.AbstractEventLoop
         self.host: Host
         self.peers: Linked
-        self.arrivals: Arrivals
+        self.arrivals: Incoming
         self.sink: Sink
         self.version = 1
         """Grows with each view: a route of another version is stale."""
@@ -440,7 +440,7 @@ class Routes:
         for call in (*slow, *late):
             route = call.route
             if route.strain is None and route.link is not None and _is_counted(call):
-                route.strain = Strain(now)
+                route.strain = RemoteLoad(now)
                 self._credit(route, route.credit + route.kept)  # so that all that is new comes by `send`
                 new.add(route)
         for call in late:
@@ -451,10 +451,10 @@ class Routes:
                 if call.route in new and call.route.strain is not None and _is_counted(call):
                     call.route.strain.count(call)
 
-    def crowded(self, route: Route, now: float) -> Strain:
+    def crowded(self, route: Route, now: float) -> RemoteLoad:
         """Tellers wait for long: from now on it is seen how quickly they find room; return what sees it."""
         if route.crowd is None:
-            route.crowd = Strain(now)
+            route.crowd = RemoteLoad(now)
         return route.crowd
 
     def admit_teller(self, route: Route, parcel: Parcel, limit: float) -> None:
@@ -474,7 +474,7 @@ class Routes:
         else:
             crowd.count_teller(parcel.taken)
 
-    def _admits(self, route: Route, strain: Strain, parcel: Parcel) -> bool:
+    def _admits(self, route: Route, strain: RemoteLoad, parcel: Parcel) -> bool:
         """Return whether a message is to be sent to an actor under strain; it is refused if not."""
         call = self._calls.get(parcel.number)
         now = monotonic()
@@ -489,7 +489,7 @@ class Routes:
         strain.count(call)
         return True
 
-    def _in_time(self, route: Route, strain: Strain, parcel: Parcel, call: Call, behind: int) -> bool:
+    def _in_time(self, route: Route, strain: RemoteLoad, parcel: Parcel, call: Call, behind: int) -> bool:
         """Return whether there is time for a call, of which so many under way are not ahead; it is refused if not."""
         now = monotonic()
         left = call.deadline - now

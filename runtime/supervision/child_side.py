@@ -12,21 +12,21 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.ref import ActorRef
 from ..activation.ownership import FENCED
-from .spawn_state import Life
+from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..routing.node_calls import System
+    from ..routing.node_calls import NodeCalls
 
 PASSING = frozenset({"ended", "failed", "restarting"})
 """Reasons of an end from which a spawned actor may come back: its supervisor has the last word."""
 
 
-class Orders:
+class ChildSide:
     """Starts, holds and ends the spawned actors of one node."""
 
-    def __init__(self, host: Host, system: System, patience: float) -> None:
+    def __init__(self, host: Host, system: NodeCalls, patience: float) -> None:
         """Take orders; a turn that runs for longer than `patience` seconds when its actor is to stop is cancelled."""
         self._host = host
         self._patience = patience
@@ -160,7 +160,7 @@ def supervisor_of(cell: Cell) -> str | None:
     return "root" if life.parent is None or life.is_orphan else repr(life.parent)[5:-1]
 
 
-def life_of(cell: Cell) -> Life:
+def life_of(cell: Cell) -> SpawnState:
     """Return the life of a spawned actor."""
     assert cell.life is not None, "a keyed actor has no supervisor"
     return cell.life

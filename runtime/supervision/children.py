@@ -81,7 +81,7 @@ class Child:
     is_named: bool = True
 
 
-class Family:
+class Children:
     """The children of one supervisor, in start order."""
 
     __slots__ = (

@@ -1,4 +1,4 @@
-"""What a supervisor decides: the directives that `Family` returns and the runtime carries out.
+"""What a supervisor decides: the directives that `Children` returns and the runtime carries out.
 
 Each names a child by the id under which the family knows it (the runtime's ids are refs).
 """
@@ -12,7 +12,7 @@ from ringcast.values import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Make the child, in `delay` seconds; answer with `Family.up` or `Family.failed`.
+    """Make the child, in `delay` seconds; answer with `Children.up` or `Children.failed`.
 
     Attributes:
         child: Whom.
@@ -31,7 +31,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """End the child's activation; answer with `Family.halted`, or `Family.gone` if it is for good.
+    """End the child's activation; answer with `Children.halted`, or `Children.gone` if it is for good.
 
     Attributes:
         child: Whom.
@@ -51,7 +51,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Escalate:
-    """There were too many restarts: the supervisor itself has failed; `Family.close` is to follow.
+    """There were too many restarts: the supervisor itself has failed; `Children.close` is to follow.
 
     Attributes:
         child: Whose failure was one too many.
@@ -64,12 +64,12 @@ class Escalate:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """What `Family.declare` took has been started once: the supervisor itself is up."""
+    """What `Children.declare` took has been started once: the supervisor itself is up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """What `Family.close` asked for is done: no child runs any more."""
+    """What `Children.close` asked for is done: no child runs any more."""
 
 
 Directive = Start | Stop | End | Escalate | Ready | Closed

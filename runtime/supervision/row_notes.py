@@ -11,28 +11,28 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ..registry.rows import Row, RowId
-from .spawn_state import Life
+from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..registry.registry import Register
+    from ..registry.registry import Registry
 
 
-class NoteBook:
+class RowNotes:
     """Writes what the actors of one node note."""
 
-    def __init__(self, host: Host, register: Register) -> None:
+    def __init__(self, host: Host, register: Registry) -> None:
         """Belong to one node."""
         self._host = host
         self._register = register
         self._writing: dict[RowId, asyncio.Task[None]] = {}
 
-    def note(self, life: Life) -> None:
+    def note(self, life: SpawnState) -> None:
         """Have written what has changed, without waiting for it."""
         if _is_behind(life):
             self._host.background(self.write(life))
 
-    async def write(self, life: Life) -> None:
+    async def write(self, life: SpawnState) -> None:
         """Return when the keepers of an actor know what it has noted by now."""
         while (row := _is_behind(life)) is not None:
             task = self._writing.get(row.id)
@@ -46,7 +46,7 @@ class NoteBook:
         if task is not None:
             await asyncio.wait([task])
 
-    async def _write(self, life: Life, row: Row) -> None:
+    async def _write(self, life: SpawnState, row: Row) -> None:
         notes, me = life.notes, self._register.me
         try:
             if me is not None:
@@ -57,6 +57,6 @@ class NoteBook:
             del self._writing[row.id]
 
 
-def _is_behind(life: Life) -> Row | None:
+def _is_behind(life: SpawnState) -> Row | None:
     """Return the row of an actor whose keepers do not know yet what it has noted."""
     return life.row if life.outlives_its_node and life.row is not None and life.row.notes != life.notes else None

@@ -14,7 +14,7 @@ WATCHING_MAX = 1000
 
 
 @dataclass(slots=True, eq=False)
-class Life:
+class SpawnState:
     """The explicit life of a spawned actor, across the activations in which it is lived.
 
     Attributes:
@@ -35,7 +35,7 @@ class Life:
         is_declaring: Whether it is a supervisor that has its children made just now, and does not know them all.
         declared: Names of the children that it has declared at its last start.
         removed: Names of declared children that were stopped for good: the next start leaves them out.
-        watching: Whom it watches, and on which node a spawned one was; see `Watches`.
+        watching: Whom it watches, and on which node a spawned one was; see `WatcherSide`.
     """
 
     args: tuple[Any, ...]

@@ -32,13 +32,13 @@ from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.ownership import FENCED
 from ..durable.transaction import open_transaction
-from ..registry.locator import Seeker
-from ..registry.registry import Register, placement_to_wire
+from ..registry.locator import Locator
+from ..registry.registry import Registry, placement_to_wire
 from ..registry.rows import Row, RowId
-from ..routing.node_calls import System
-from .row_notes import NoteBook
-from .spawn_state import Life
-from .supervisor_side import Supervision, child_name
+from ..routing.node_calls import NodeCalls
+from .row_notes import RowNotes
+from .spawn_state import SpawnState
+from .supervisor_side import SupervisorSide, child_name
 
 AGAIN = 0.02
 """Seconds until a name is claimed again whose last bearer has just ended."""
@@ -54,10 +54,10 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
 
 
-class Lives:
+class Spawner:
     """Starts and ends the spawned actors of one node."""
 
-    def __init__(self, host: Host, system: System, root: Strategy, seed: int, patience: float) -> None:
+    def __init__(self, host: Host, system: NodeCalls, root: Strategy, seed: int, patience: float) -> None:
         """Belong to one node.
 
         Args:
@@ -65,16 +65,16 @@ class Lives:
             system: Reaches other nodes.
             root: How the cluster's root treats its children.
             seed: Of the jitter of restarts.
-            patience: See `Supervision`.
+            patience: See `SupervisorSide`.
         """
         self._host = host
         self._system = system
         self.rng = random.Random(seed)
-        self.supervision = Supervision(host, system, root, self.rng, patience)
-        self.register = Register(host, system)
+        self.supervision = SupervisorSide(host, system, root, self.rng, patience)
+        self.register = Registry(host, system)
         self.register.lives = self
-        self.notes = NoteBook(host, self.register)
-        self.seeker = Seeker(host, self.register)
+        self.notes = RowNotes(host, self.register)
+        self.seeker = Locator(host, self.register)
         self._at_hand: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
         self._ended: dict[RowId, str] = {}
         """Actors that have ended here, and whose keepers do not know it yet: which call of `spawn` had made them."""
@@ -244,7 +244,7 @@ class Lives:
         me = self.register.me
         assert me is not None, "who runs has a view that holds it"
         if is_local and not is_named:
-            self._start(kind, ref._key, Life(args, kwargs, restart, parent_ref, is_down=is_held))
+            self._start(kind, ref._key, SpawnState(args, kwargs, restart, parent_ref, is_down=is_held))
             return me[0], True
         row = Row(
             (kind.name, ref._key[1]),
@@ -270,7 +270,7 @@ class Lives:
             self._at_hand.pop(row.claim, None)
 
     async def _claim(self, row: Row, *, is_held: bool) -> tuple[Row, bool]:
-        """See `Register.claim`.
+        """See `Registry.claim`.
 
         Raises:
             NodeStopped: Besides, at once or as soon as it is known, if this node leaves and there is no other.
@@ -407,7 +407,7 @@ class Lives:
         parent = None if row.parent is None else kinds.ref_by_name(*row.parent, None)
         if parent is not None and is_spawned(parent._key):
             parent = kinds.ref_by_name(parent._type_name, parent._key, self._host.node_id)
-        life = Life(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
+        life = SpawnState(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
         life.notes = row.notes
         cell = self._start(kind, key, life)
         self._host.watches.resume(cell)
@@ -491,7 +491,7 @@ class Lives:
         here = self._host.node_id
         return any(member.id != here and not member.leaving for member in self._host.kinds.members.values())
 
-    def _start(self, kind: Kind, key: Any, life: Life) -> Cell:
+    def _start(self, kind: Kind, key: Any, life: SpawnState) -> Cell:
         if not kind.is_here:
             raise Unreachable(
                 f"{display(kind.name, key)} cannot be started: node {self._host.node_id} {kind.why_not_here}",

@@ -1,4 +1,4 @@
-"""Supervision at work: what a `Family` decides is carried out, and what happens is told to it.
+"""Supervision at work: what a `Children` decides is carried out, and what happens is told to it.
 
 The family of an actor is kept beside its activation, so decisions are made at the supervisor's
 node. Children may run on other nodes: their nodes report, and take orders, by the system's verbs;
@@ -30,14 +30,14 @@ from ringcast.errors import CallError
 from ...actors.ref import ActorRef, is_spawned, spawned_path
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
-from .child_side import PASSING, Orders, life_of
-from .children import Family
+from .child_side import PASSING, ChildSide, life_of
+from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..routing.node_calls import System
+    from ..routing.node_calls import NodeCalls
 
 SOON = 0.005
 """Seconds until an actor is looked for again that has just gone from where it was."""
@@ -52,10 +52,10 @@ class TooManyRestarts(Exception):
     """The failure of a supervisor whose children have failed too often."""
 
 
-class Supervision:
+class SupervisorSide:
     """Carries out, on one node, what the supervisors there decide."""
 
-    def __init__(self, host: Host, system: System, root: Strategy, rng: random.Random, patience: float) -> None:
+    def __init__(self, host: Host, system: NodeCalls, root: Strategy, rng: random.Random, patience: float) -> None:
         """Belong to one node.
 
         Args:
@@ -71,9 +71,9 @@ class Supervision:
         self._rng = rng
         self.patience = patience
         self._root_strategy = root
-        self.root = Family(root, rng, is_root=True)
-        self._closing: dict[Family, tuple[asyncio.Future[None], str]] = {}
-        self._orders = Orders(host, system, patience)
+        self.root = Children(root, rng, is_root=True)
+        self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
+        self._orders = ChildSide(host, system, patience)
         system.verbs["report"] = self._on_report
 
     # ---- at the child's node: what happens is reported -------------------------------------------
@@ -198,7 +198,7 @@ class Supervision:
         self._hear(cell, family, child, event, reason)
         return True
 
-    def _hear(self, parent: Cell | None, family: Family, child: ActorRef, event: str, reason: str) -> None:
+    def _hear(self, parent: Cell | None, family: Children, child: ActorRef, event: str, reason: str) -> None:
         now = monotonic()
         directives: list[Directive] = []
         match event:
@@ -218,7 +218,7 @@ class Supervision:
                 pass
         self.carry_out(parent, family, directives)
 
-    def carry_out(self, parent: Cell | None, family: Family, directives: Iterable[Directive]) -> None:
+    def carry_out(self, parent: Cell | None, family: Children, directives: Iterable[Directive]) -> None:
         """Do what a family has decided; `parent` is None for the root."""
         for directive in directives:
             match directive:
@@ -250,17 +250,17 @@ class Supervision:
                     if family in self._closing:  # else nobody waits any more: the node stops
                         self._closing[family][0].set_result(None)
 
-    def _start(self, parent: Cell | None, family: Family, child: ActorRef, start: Start) -> None:
+    def _start(self, parent: Cell | None, family: Children, child: ActorRef, start: Start) -> None:
         cause = cast("ActorRef | None", start.cause)
         rest = (start.delay, cause, start.restarts, start.is_failing)
         if not self._orders.revive(child._type_name, child._key, *rest):
             self._host.background(self._start_there(parent, family, child, rest))
 
-    async def _start_there(self, parent: Cell | None, family: Family, child: ActorRef, rest: tuple[Any, ...]) -> None:
+    async def _start_there(self, parent: Cell | None, family: Children, child: ActorRef, rest: tuple[Any, ...]) -> None:
         if not await self._order(child, "start", *rest):
             self._hear(parent, family, child, "gone", "")
 
-    async def _halt(self, parent: Cell | None, family: Family, child: ActorRef, reason: str | None) -> None:
+    async def _halt(self, parent: Cell | None, family: Children, child: ActorRef, reason: str | None) -> None:
         """Stop a child, for good if there is a reason, and tell its family when that is done."""
         if reason is not None:
             await self._host.lives.stop(child, reason, True)
@@ -303,26 +303,26 @@ class Supervision:
 
     # ---- the supervisor's own beginning and end --------------------------------------------------
 
-    def family_of(self, parent: Cell) -> Family:
+    def family_of(self, parent: Cell) -> Children:
         """Return the children of an actor of this node."""
         if parent.children is None:
             parent.children = self._new_family(parent, declares=parent.kind.supervises)
         return parent.children
 
-    def _new_family(self, parent: Cell, *, declares: bool) -> Family:
-        return Family(parent.kind.actor.options.supervision, self._rng, declares=declares)
+    def _new_family(self, parent: Cell, *, declares: bool) -> Children:
+        return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
 
-    async def adopt_kin(self, parent: Cell, family: Family) -> None:
+    async def adopt_kin(self, parent: Cell, family: Children) -> None:
         """Go on with the children that an actor has found at its start, and that it does not declare."""
         await self.take_over(parent, family)
         if family.is_listening:  # else the parent goes already
             self.carry_out(parent, family, family.declare((), monotonic()))
 
-    async def take_over(self, parent: Cell, family: Family) -> None:
+    async def take_over(self, parent: Cell, family: Children) -> None:
         """Learn how the children are that a supervisor has when it begins, whatever the last one had ordered."""
         await asyncio.gather(*(self._learn(parent, family, cast("ActorRef", child)) for child in family))
 
-    async def _learn(self, parent: Cell, family: Family, child: ActorRef) -> None:
+    async def _learn(self, parent: Cell, family: Children, child: ActorRef) -> None:
         while family.is_started(child):  # else it was lost meanwhile, and comes up by itself
             where = self._host.lives.register.whereabouts.of(child._type_name, child._key, child._node or "")
             try:
@@ -401,7 +401,7 @@ class Supervision:
             self.carry_out(parent, family, family.moved(child))
             self._host.background(self._ask_for(parent, family, child))
 
-    async def _ask_for(self, parent: Cell, family: Family, child: ActorRef) -> None:
+    async def _ask_for(self, parent: Cell, family: Children, child: ActorRef) -> None:
         """See whether a child is started again elsewhere; it reports from there."""
         host, reason = None, None
         with contextlib.suppress(CallError):

@@ -7,7 +7,7 @@ will of its own before it says that it has it. So a watch is lost only with thre
 whether that of the watched actor is among them.
 
 The first witness hands it on at once, the second one a little later if it was not told that this is done. Who hands
-on what the owner has already, or what the watcher has been told, changes nothing: see `Watches`.
+on what the owner has already, or what the watcher has been told, changes nothing: see `WatcherSide`.
 
 A limited node makes no wills, for nobody would keep them. A watch is not handed to one either, for it may not watch:
 the witness keeps it itself.
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from ..activation.host import Host
-    from ..routing.node_calls import System
+    from ..routing.node_calls import NodeCalls
 
 WITNESSES = 2
 """Members that keep a will besides the node that has made it."""
@@ -86,10 +86,10 @@ def will_from_wire(parts: list[Any]) -> Will:
     return Will((watcher[0], watcher[1]), (target[0], target[1]), hint, known, since, (run[0], run[1]), runs)
 
 
-class Wills:
+class WatchHandover:
     """The wills that one node has made, and those that it keeps for others."""
 
-    def __init__(self, host: Host, system: System) -> None:
+    def __init__(self, host: Host, system: NodeCalls) -> None:
         """Belong to one node."""
         self._host = host
         self._system = system

@@ -1,7 +1,7 @@
 """Watched: whom this node is to tell when its actors end.
 
 It knows the watch by its number on the watcher's node. If that node is lost, the watch is told to this one again by
-whichever node has it then: see `Watches` and `Wills`.
+whichever node has it then: see `WatcherSide` and `WatchHandover`.
 
 From a limited node others take answers, and no news. So the watcher's node asks it, again and again, whether the actor
 has ended (`end_of`), and it answers when that is so.
@@ -17,7 +17,7 @@ from ...discovery.member import Identity, View
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..routing.node_calls import System
+    from ..routing.node_calls import NodeCalls
 
 Target = tuple[str, Any]
 
@@ -25,10 +25,10 @@ ANSWERS_WITHIN = 2.0
 """Seconds after which a limited node answers that an actor has not ended yet; to be asked again costs a message."""
 
 
-class Watched:
+class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: Host, system: System) -> None:
+    def __init__(self, host: Host, system: NodeCalls) -> None:
         """Belong to one node."""
         self._host = host
         self._system = system

@@ -6,13 +6,13 @@ on elsewhere, and says so itself if not; when an actor moves, the watch follows 
 
 A watch follows its watcher, too. A spawned one has its watches noted with its row, and finds them where it is
 started again. Those of a keyed actor are handed to its new owner: by this node if it moves, by the witnesses of its
-will if this one is lost (`Wills`). Two may hand the same watch on, and the actor may have begun to watch anew by then:
+will if this one is lost (`WatchHandover`). Two may hand the same watch on, and the actor may have begun to watch anew by then:
 there is one watch of each actor on each other one, and the notice that is given ends all that had begun before it. So
 a watch says in which view it has begun, and its owner in which view it has told. It is over when
 `on_terminated` has begun; a notice that still waits in a mailbox moves with the watch.
 
 A limited node may not watch others' actors. A watch whose watcher moves to one stays where it is, and is handed over
-when there is something to tell. Where a limited node is to tell, it is asked (`Watched`).
+when there is something to tell. Where a limited node is to tell, it is asked (`WatchedSide`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from ..registry.registry import HasEnded
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..routing.node_calls import System
+    from ..routing.node_calls import NodeCalls
 
 AGAIN = 0.5
 """Seconds until a node is told again that did not answer."""
@@ -87,10 +87,10 @@ class Watch:
         return self.watcher is not None and not is_spawned(self.watcher[1])
 
 
-class Watches:
+class WatcherSide:
     """The watches of one node."""
 
-    def __init__(self, host: Host, system: System) -> None:
+    def __init__(self, host: Host, system: NodeCalls) -> None:
         """Belong to one node."""
         self._host = host
         self._system = system

@@ -2,7 +2,7 @@
 
 Batches are gathered by the link and written once per tick of the loop. A large message leaves in
 pieces, from where its buffers lie, and at most `window` bytes of pieces are under way: what is
-small waits behind little. The receiver keeps what arrives where it was read, and joins it once (`Bulk`, `Intake`).
+small waits behind little. The receiver keeps what arrives where it was read, and joins it once (`LargeIncoming`, `LargeReads`).
 
 Handshake: after the preamble both ends prove by TLS who they are. Then the dialler sends its hello,
 and the acceptor answers with its own or with a refusal that names both sides' values. Nothing is
@@ -32,9 +32,9 @@ from ...security.tunnel import Tunnel
 from ..codec.codec import FrameUnpacker, claims_much
 from ..flow.in_flight import SMALL_BATCH
 from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, PIECE_BIT, PIECE_BYTES, PIECE_HEAD
-from .large_messages import Bulk, Outgoing
-from .large_reads import Intake
-from .peer_limits import Allowance
+from .large_messages import LargeIncoming, LargeOutgoing
+from .large_reads import LargeReads
+from .peer_limits import PeerLimits
 from .turn_effects import Effect
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
         greet: Callable[[Connection, dict[str, Any]], None],
         closed: Callable[[Connection, str], None],
         window: int,
-        allowance: Allowance,
+        allowance: PeerLimits,
     ) -> None:
         """Wait for a transport; then for the hello.
 
@@ -115,9 +115,9 @@ class Connection(asyncio.Protocol):
         self._need = 4
         self._piece = 0
         self._piece_left = 0
-        self._incoming: dict[int, Bulk] = {}
-        self._outgoing: deque[Outgoing] = deque()
-        self._waiting: deque[Outgoing] = deque()
+        self._incoming: dict[int, LargeIncoming] = {}
+        self._outgoing: deque[LargeOutgoing] = deque()
+        self._waiting: deque[LargeOutgoing] = deque()
         self._sending = 0
         self._unsent = 0
         self._is_holding = False
@@ -135,7 +135,7 @@ class Connection(asyncio.Protocol):
         """Bytes of pieces that came and are not acknowledged yet."""
         self._taken = 0
         """Those that are to be acknowledged now."""
-        self._intake: Intake | None = None
+        self._intake: LargeReads | None = None
 
     # ---- asyncio.Protocol --------------------------------------------------------------------
 
@@ -143,7 +143,7 @@ class Connection(asyncio.Protocol):
         """Keep the transport."""
         self.transport = cast(asyncio.Transport, transport)
         if not isinstance(transport, Tunnel):
-            self._intake = Intake(self, self.transport)
+            self._intake = LargeReads(self, self.transport)
         self._opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -328,7 +328,7 @@ class Connection(asyncio.Protocol):
         if unpacker.unpack() is not None:
             raise CodecError("a batch ends in the middle of a frame")
 
-    def _whole(self, bulk: Bulk) -> None:
+    def _whole(self, bulk: LargeIncoming) -> None:
         assert self.link is not None
         self.link.account.arrived(bulk.size)
         head, *buffers = bulk.parts()
@@ -404,7 +404,7 @@ class Connection(asyncio.Protocol):
             raise CodecError("a large message of no parts, or of too many")
         if not all(type(length) is int and length >= 0 for length in lengths):
             raise CodecError("a large message whose parts have no lengths")
-        bulk = Bulk(lengths)
+        bulk = LargeIncoming(lengths)
         limit = self._allowance.message_bytes
         if not 0 < bulk.size <= limit:
             raise CodecError(f"a message of {bulk.size} bytes is larger than NodeConfig(max_message_bytes={limit})")
@@ -483,7 +483,7 @@ class Connection(asyncio.Protocol):
                 return
             self._unsent += size
         pieces = deque(part.cast("B") for part in parts if part.nbytes)
-        self._waiting.append(Outgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))
+        self._waiting.append(LargeOutgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))
         self.go_on()
 
     def drop_effects(self) -> None:

@@ -58,7 +58,7 @@ PIECE_BIT: Final = 0x80000000
 MAX_BATCH: Final = 8 << 20
 """A batch of frames is never longer; large messages travel in pieces."""
 BATCH: Final = 128 * 1024
-"""A batch of more than one frame is not made longer: clients' may not be (see `Allowance`)."""
+"""A batch of more than one frame is not made longer: clients' may not be (see `PeerLimits`)."""
 BATCH_FRAMES: Final = 2048
 """The same for frames: clients' batches may not have more."""
 BULKS: Final = 16

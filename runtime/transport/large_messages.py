@@ -18,7 +18,7 @@ SHARE = 8
 
 
 @dataclass(slots=True, eq=False)
-class Outgoing:
+class LargeOutgoing:
     """A large message that leaves in pieces."""
 
     number: int
@@ -51,7 +51,7 @@ class Outgoing:
         return piece
 
 
-class Bulk:
+class LargeIncoming:
     """A large message that arrives in pieces.
 
     What it claims allocates nothing: its memory grows as pieces come.

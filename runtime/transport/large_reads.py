@@ -1,7 +1,7 @@
 """Reading for a connection without TLS while large messages arrive.
 
 A transport makes a bytes object of each read: a copy, and memory that is asked for and given back all the time. So
-while pieces come, an `Intake` is the transport's protocol, and reads into a *basin*. What has come of a message stays
+while pieces come, an `LargeReads` is the transport's protocol, and reads into a *basin*. What has come of a message stays
 there until it is whole, and is joined from there.
 
 A basin takes the memory that was written to, since it is mapped: nothing is spent on what a peer only claims. While
@@ -29,7 +29,7 @@ SPARE = 4
 _spare: list[memoryview] = []
 
 
-class Intake(asyncio.BufferedProtocol):
+class LargeReads(asyncio.BufferedProtocol):
     """Stands between a transport and its connection while large messages arrive."""
 
     def __init__(self, connection: Connection, transport: asyncio.Transport) -> None:

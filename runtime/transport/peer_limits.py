@@ -4,7 +4,7 @@ A member is believed to be what it says, and may send what the application sends
 mistake on one node from taking another one's memory. A client is a stranger with a credential, and its
 limits are those of hostile bytes: what is built of a message is bounded, not only the message.
 
-A `Bounds` is the part that decoding keeps to, an `Allowance` the part of the connection and the link.
+A `Bounds` is the part that decoding keeps to, an `PeerLimits` the part of the connection and the link.
 Both are made of the node's `NodeConfig`.
 """
 
@@ -46,7 +46,7 @@ class Bounds:
 
 
 @dataclass(frozen=True, slots=True)
-class Allowance:
+class PeerLimits:
     """What one peer may cost.
 
     Attributes:
@@ -68,7 +68,7 @@ class Allowance:
     half_frame_timeout: float
 
     @classmethod
-    def for_nodes(cls, config: NodeConfig) -> Allowance:
+    def for_nodes(cls, config: NodeConfig) -> PeerLimits:
         """Return what another member may cost."""
         return cls(
             batch_bytes=MAX_BATCH,
@@ -80,7 +80,7 @@ class Allowance:
         )
 
     @classmethod
-    def for_clients(cls, config: NodeConfig) -> Allowance:
+    def for_clients(cls, config: NodeConfig) -> PeerLimits:
         """Return what a client may cost."""
         return cls(
             batch_bytes=CLIENT_BATCH,

@@ -30,7 +30,7 @@ def admission_of(config: NodeConfig) -> Admission:
     )
 
 
-class Greeting:
+class PendingHandshakes:
     """Those of one channel."""
 
     def __init__(self, config: NodeConfig, members: Callable[[], Mapping[str, Member]]) -> None:

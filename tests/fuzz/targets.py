@@ -22,7 +22,7 @@ from ringcast.discovery.transport.frames import Frames
 from ringcast.discovery.transport.knock import token_in
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of
 from ringcast.discovery.transport.seal import Seal
-from ringcast.runtime.clients import call_frame as callframe
+from ringcast.runtime.clients import call_frame
 from ringcast.runtime.codec.codec import MEMBERS, Codec
 from ringcast.runtime.codec.decoded_size import weigh
 from ringcast.runtime.links.sealed_calls import Seals
@@ -167,14 +167,14 @@ def large_message(data: bytes) -> None:
 def client_call(data: bytes) -> None:
     """A client's frame, and the arguments in it."""
     try:
-        unpacker = callframe.unpacker(1 << 20)
+        unpacker = call_frame.unpacker(1 << 20)
         unpacker.feed(data)
         for frame in unpacker:
             with contextlib.suppress(CodecError, TypeError):
-                call = callframe.CallFrame.checked(frame[1:])
+                call = call_frame.CallFrame.checked(frame[1:])
                 str(call)
                 _seals().arguments(call.sealed)
-        callframe.frame_of(data, [b"apart"])
+        call_frame.frame_of(data, [b"apart"])
     except (
         ValueError,
         CodecError,

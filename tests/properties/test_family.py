@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Backoff, OneForAll, OneForOne, Restart, RestForOne
 from ringcast.actors.supervision import Strategy
-from ringcast.runtime.supervision.children import Family
+from ringcast.runtime.supervision.children import Children
 from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Ready, Start, Stop
 
 AT_ONCE = Backoff(first=0.0, limit=0.0, jitter=0.0)
@@ -99,7 +99,7 @@ class Documented(RuleBasedStateMachine):
     )
     def begin(self, kind: type[Strategy], most: int, within: float, restarts: list[Restart]) -> None:
         self.strategy = kind(most, within, AT_ONCE)
-        self.family = Family(self.strategy, random.Random(0))
+        self.family = Children(self.strategy, random.Random(0))
         self.broken: dict[int, int] = {}
         self.running: list[int] = []
         self.trace: list[Step] = []
@@ -228,7 +228,7 @@ class Interleaved(RuleBasedStateMachine):
     def begin(self, kind: type[Strategy], most: int, restarts: list[Restart]) -> None:
         self.is_group = kind is not OneForOne
         self.strategy = kind(most, 10.0, AT_ONCE)
-        self.family = Family(self.strategy, random.Random(0))
+        self.family = Children(self.strategy, random.Random(0))
         self.state: dict[Hashable, str] = {}
         self.went: dict[Hashable, str] = {}
         """How each has gone down last, in the words of reports."""
@@ -370,7 +370,7 @@ class Interleaved(RuleBasedStateMachine):
         self.stopping, self.turn, self.escalated, self.ready = None, None, False, 0
         self.joining.clear()
         self.found, self.unasked = set(children), children
-        self.family = Family(self.strategy, random.Random(0), declares=True)
+        self.family = Children(self.strategy, random.Random(0), declares=True)
         for child in children:
             self.family.add(child, self.restarts[child], is_up=True)
         self.family.reopen()

@@ -22,11 +22,11 @@ from ringcast.discovery.partitions.handoff import Handoff
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.storage.archive import Archive
 from ringcast.runtime.activation.cell import Cell
-from ringcast.runtime.activation.ownership import Tenancy
+from ringcast.runtime.activation.ownership import Ownership
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.registry.messages import Digests, Same
-from ringcast.runtime.registry.replicas import Copies, Copy, CopyEffect, Send
-from ringcast.runtime.routing.incoming import Arrivals
+from ringcast.runtime.registry.replicas import Copy, CopyEffect, Replicas, Send
+from ringcast.runtime.routing.incoming import Incoming
 from ringcast.runtime.simulation.disk import VirtualFolder
 
 Patch = pytest.MonkeyPatch
@@ -81,7 +81,7 @@ def no_drain_barrier(patch: Patch) -> None:
 def unlocked_partition(patch: Patch) -> None:
     """The loop looks whether a partition is open, and counts its activation in then."""
 
-    def look_and_count(self: Tenancy, cell: Cell) -> bool:
+    def look_and_count(self: Ownership, cell: Cell) -> bool:
         kind = cell.kind
         self._kinds.owners(kind)
         share = kind.share or self._share(kind)
@@ -93,19 +93,19 @@ def unlocked_partition(patch: Patch) -> None:
         cell.tenure, cell.epoch = partition, number << 32
         return True
 
-    patch.setattr(Tenancy, "enter", look_and_count)
+    patch.setattr(Ownership, "enter", look_and_count)
 
 
 def stale_forward(patch: Patch) -> None:
     """A message is sent on by a view that is older than its sender's."""
-    place: Any = Arrivals._place
+    place: Any = Incoming._place
 
     def place_at_once(
-        self: Arrivals, link: Any, kind: Any, key: Any, envelope: Any, version: int, hops: int, once: Any
+        self: Incoming, link: Any, kind: Any, key: Any, envelope: Any, version: int, hops: int, once: Any
     ) -> None:
         place(self, link, kind, key, envelope, 0, hops, once)
 
-    patch.setattr(Arrivals, "_place", place_at_once)
+    patch.setattr(Incoming, "_place", place_at_once)
 
 
 def forgotten_fsync(patch: Patch) -> None:
@@ -167,12 +167,12 @@ def no_fence_acknowledgement(patch: Patch) -> None:
 def copies_not_compared(patch: Patch) -> None:
     """A keeper takes its copy of the register for its leader's, and does not look whether it is."""
 
-    def compare(self: Copies, word: Digests, sender: str) -> list[CopyEffect]:
+    def compare(self: Replicas, word: Digests, sender: str) -> list[CopyEffect]:
         for partition in word.digests:
             self.copies.setdefault(partition, Copy()).complete_in = word.view
         return [Send(sender, Same(word.view, tuple(word.digests)))]
 
-    patch.setattr(Copies, "_compare", compare)
+    patch.setattr(Replicas, "_compare", compare)
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

@@ -12,7 +12,7 @@ from ringcast.runtime.registry.leader import (
     Answer,
     Begin,
     Effect,
-    Keeper,
+    Leader,
     Moved,
     Place,
     Reply,
@@ -44,7 +44,7 @@ class World:
     loss: float = 0.0
     now: float = 0.0
     view: View = field(init=False)
-    keepers: dict[str, Keeper] = field(init=False)
+    keepers: dict[str, Leader] = field(init=False)
     running: dict[str, dict[RowId, Row]] = field(init=False)
     answers: dict[int, Reply] = field(default_factory=dict[int, Reply])
     begun: list[tuple[str, RowId]] = field(default_factory=list[tuple[str, RowId]])
@@ -58,7 +58,7 @@ class World:
     late: list[tuple[str, str, Word]] = field(default_factory=list[tuple[str, str, Word]])
 
     def __post_init__(self) -> None:
-        self.keepers = {node: Keeper(node) for node in self.ids}
+        self.keepers = {node: Leader(node) for node in self.ids}
         self.running = {node: {} for node in self.ids}
         self.install(view(1, *self.ids))
 
@@ -72,7 +72,7 @@ class World:
         if self.loss:
             self.rng.shuffle(order)
         for node in order:
-            keeper = self.keepers.setdefault(node, Keeper(node))
+            keeper = self.keepers.setdefault(node, Leader(node))
             self.running.setdefault(node, {})
             self.do(node, keeper.install(new, self.now))
             if self.loss:

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from ringcast import MAYBE_EXECUTED, CallError, StoreError, tell
 from ringcast.runtime.activation.runner import Runners
-from ringcast.runtime.durable.inline_save import Saving
+from ringcast.runtime.durable.inline_save import InlineSave
 from tests.unit.runtime.activation.test_fence import fence
 from tests.unit.runtime.ledgers import Book, Ledger, books
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, gates
@@ -52,9 +52,9 @@ async def saving(book: Book, store: PromptTroubledStore, n: int) -> asyncio.Task
     return asked
 
 
-def kept(place: Place) -> list[Saving]:
+def kept(place: Place) -> list[InlineSave]:
     """Return the turns that are being saved without a task."""
-    return [found for runner in runners(place).tasks.values() if isinstance(found := runner.kept_for, Saving)]
+    return [found for runner in runners(place).tasks.values() if isinstance(found := runner.kept_for, InlineSave)]
 
 
 async def test_a_save_wakes_no_task(book: Book, store: PromptTroubledStore, place: Place) -> None:

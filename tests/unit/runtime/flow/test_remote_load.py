@@ -17,7 +17,7 @@ from ringcast.runtime.activation.runner import SLICE, SLICE_LEAST, WHOLE_SLICES,
 from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load as strains
 from ringcast.runtime.flow.queue_delay import LOOK, NEAR
-from ringcast.runtime.flow.remote_load import CALM, EARLY, ENOUGH, FIRST_PART, HORIZON, PART, Strain
+from ringcast.runtime.flow.remote_load import CALM, EARLY, ENOUGH, FIRST_PART, HORIZON, PART, RemoteLoad
 from ringcast.runtime.links.calls import Call
 from ringcast.runtime.routing.routes import Route
 from ringcast.runtime.transport.frames import WINDOW
@@ -69,14 +69,14 @@ async def answer(calls: list[Call], number: int, error: Exception | None = None)
     await asyncio.sleep(0)  # callbacks of futures come by the loop
 
 
-def late(clock: Clock) -> Strain:
+def late(clock: Clock) -> RemoteLoad:
     """Return the strain of an actor where a limit has passed."""
-    strain = Strain(clock.now)
+    strain = RemoteLoad(clock.now)
     strain.late(clock.now)
     return strain
 
 
-def under_way(strain: Strain, number: int) -> list[Call]:
+def under_way(strain: RemoteLoad, number: int) -> list[Call]:
     calls = [Call() for _ in range(number)]
     for call in calls:
         strain.count(call)
@@ -111,7 +111,7 @@ async def test_the_less_is_answered_the_less_is_admitted(clock: Clock) -> None:
 
 
 async def test_before_a_limit_has_passed_nobody_is_refused_of_whom_it_is_not_known(clock: Clock) -> None:
-    strain = Strain(clock.now)
+    strain = RemoteLoad(clock.now)
     calls = under_way(strain, 1000)
     clock.now += 0.5
     await answer(calls, int(ENOUGH) - 1)
@@ -121,7 +121,7 @@ async def test_before_a_limit_has_passed_nobody_is_refused_of_whom_it_is_not_kno
 
 
 async def test_until_somebody_is_refused_the_queue_may_be_long(clock: Clock) -> None:
-    strain = Strain(clock.now)
+    strain = RemoteLoad(clock.now)
     calls = under_way(strain, 130)
     clock.now += 0.5
     await answer(calls, 49)
@@ -143,7 +143,7 @@ async def test_those_behind_do_not_count(clock: Clock) -> None:
 
 
 async def test_errors_of_the_runtime_are_no_answers_and_those_of_handlers_are(clock: Clock) -> None:
-    strain = Strain(clock.now)
+    strain = RemoteLoad(clock.now)
     calls = under_way(strain, 41)
     clock.now += 0.4
     await answer(calls, 10, CallError("refused", certainty=NOT_SENT))
@@ -168,7 +168,7 @@ async def test_an_idle_time_makes_nobody_slow(clock: Clock) -> None:
 
 
 async def test_what_was_seen_before_counts_less_and_less(clock: Clock) -> None:
-    strain = Strain(clock.now)
+    strain = RemoteLoad(clock.now)
     calls = under_way(strain, 1000)
     clock.now += HORIZON
     await answer(calls, 99)
@@ -180,7 +180,7 @@ async def test_what_was_seen_before_counts_less_and_less(clock: Clock) -> None:
 
 
 def test_a_strain_is_over_when_all_has_been_well_for_a_while() -> None:
-    strain = Strain(10.0)
+    strain = RemoteLoad(10.0)
     assert not strain.is_over(10.0 + CALM - 0.1)
     strain.late(12.0)
     assert not strain.is_over(12.0 + CALM - 0.1)
@@ -266,7 +266,7 @@ async def test_other_actors_and_other_kinds_of_messages_are_not_refused() -> Non
         assert gates.seen == ["another", *range(20), "told"], "what is told keeps its place behind what was asked"
 
 
-def over(strain: Strain, now: float) -> bool:
+def over(strain: RemoteLoad, now: float) -> bool:
     return True
 
 
@@ -288,7 +288,7 @@ async def test_credit_is_set_aside_under_strain_and_given_back_after_it(monkeypa
         assert (route.credit, route.kept, len(route.waiting)) == (0, aside - 1, 0)
         gates.let_go("gate")
         await asyncio.gather(*calls, held)
-        monkeypatch.setattr(Strain, "is_over", over)
+        monkeypatch.setattr(RemoteLoad, "is_over", over)
         assert await busy.note("well again") == "well again"
         assert route.strain is None
         assert route.kept == 0

@@ -1,10 +1,10 @@
 """What of new messages leaves for a node that holds them back: a few for each actor, no more than a reserve in all."""
 
 from ringcast.runtime.flow.in_flight import LIGHT, SMALL_BATCH
-from ringcast.runtime.flow.trickle import FEW, Loans
+from ringcast.runtime.flow.trickle import FEW, Trickle
 
 
-def lend_all(loans: Loans, route: object, size: int = 10) -> int:
+def lend_all(loans: Trickle, route: object, size: int = 10) -> int:
     """Lend an actor as many messages as it may have; return how many."""
     count = 0
     while loans.admits(route, size):
@@ -14,7 +14,7 @@ def lend_all(loans: Loans, route: object, size: int = 10) -> int:
 
 
 def test_an_actor_has_a_few_and_gets_as_many_as_it_has_taken() -> None:
-    loans = Loans()
+    loans = Trickle()
     assert lend_all(loans, "a") == 0
     loans.open(1 << 20)
     assert lend_all(loans, "a") == lend_all(loans, "b") == FEW
@@ -29,7 +29,7 @@ def test_an_actor_has_a_few_and_gets_as_many_as_it_has_taken() -> None:
 
 
 def test_half_of_the_reserve_is_for_actors_that_have_none() -> None:
-    loans = Loans()
+    loans = Trickle()
     loans.open(8 * FEW * LIGHT)
     assert [lend_all(loans, n) for n in range(4 + 4 * FEW + 1)] == [FEW] * 4 + [1] * 4 * FEW + [0]
     loans.repay(0, 1)
@@ -38,7 +38,7 @@ def test_half_of_the_reserve_is_for_actors_that_have_none() -> None:
 
 
 def test_what_is_not_small_counts_as_much_as_it_is_and_leaves_alone() -> None:
-    loans, large = Loans(), SMALL_BATCH + 1
+    loans, large = Trickle(), SMALL_BATCH + 1
     loans.open(20 * SMALL_BATCH)
     assert lend_all(loans, "a", large) == 1
     assert lend_all(loans, "a") == FEW - 1

@@ -11,7 +11,7 @@ from typing import Any
 
 from ringcast import Actor, Labels, LeastLoaded, Near, Node, NodeConfig, Seeds, Unreachable, props
 from ringcast.discovery.member import Member, View
-from ringcast.runtime.registry.replicas import Copies, IsKept
+from ringcast.runtime.registry.replicas import IsKept, Replicas
 from ringcast.security.credential import issue
 from ringcast.security.identity import NODE
 from ringcast.security.private import write_private
@@ -155,7 +155,7 @@ def test_a_keeper_that_turns_out_to_be_limited_is_not_waited_for() -> None:
     """Where nobody is known to have the secret, certificates tell; what waited for that member goes on."""
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
-    copies = Copies("a")
+    copies = Replicas("a")
     copies.install(world.view, 0.0)
     assert copies.lead(row.partition) == []
     copies.excuse("b")
@@ -177,6 +177,6 @@ def test_what_only_a_limited_keeper_lacks_is_kept() -> None:
 def test_a_credentials_name_tells_that_it_is_one() -> None:
     members = tuple(Member(node, "", hosts=frozenset({"t:A"})) for node in ("0123456789ab", "edge.0123456789ab"))
     assert [member.has_secret for member in members] == [True, False]
-    copies = Copies("0123456789ab")
+    copies = Replicas("0123456789ab")
     copies.install(View("l", 1, members), 0.0)
     assert all(copies.keepers(partition) == ("0123456789ab",) for partition in range(1024))

@@ -16,14 +16,14 @@ from ringcast.runtime.registry.leader import (
     Begin,
     Claimed,
     Gone,
-    Keeper,
+    Leader,
     Located,
     Moved,
     Noted,
     Unplaced,
 )
 from ringcast.runtime.registry.messages import Fetch, Kept, Put, Word
-from ringcast.runtime.registry.replicas import BATCH, COPIES, REPEAT, Copies, Copy, Send
+from ringcast.runtime.registry.replicas import BATCH, COPIES, REPEAT, Copy, Replicas, Send
 from ringcast.runtime.registry.rows import Notes, Row, row_from_wire
 from tests.unit.runtime.keepers import World, a_row, view
 
@@ -317,7 +317,7 @@ def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
 
 
 def test_who_does_not_lead_says_so_and_early_questions_wait() -> None:
-    keeper = Keeper("a")
+    keeper = Leader("a")
     assert keeper.where(1, A.id, 0.0) == [Answer(1, Moved())]
     assert keeper.flush() == []
     assert keeper.tick(0.0) == []
@@ -412,7 +412,7 @@ def test_a_survivor_alone_takes_down_what_nobody_has_named() -> None:
 
 
 def test_a_host_gets_one_batch_at_a_time() -> None:
-    keeper = Keeper("a")
+    keeper = Leader("a")
     keeper.install(view(1, "a"), 0.0)
     host: Identity = ("a", 1)
     for n in range(BATCH + 5):
@@ -439,7 +439,7 @@ def test_a_host_gets_one_batch_at_a_time() -> None:
 
 
 def test_a_keeper_whose_copy_is_not_complete_takes_no_rows() -> None:
-    copies = Copies("b")
+    copies = Replicas("b")
     copies.install(view(1, "a", "b"), 0.0)
     row = next(row for row in (a_row(f"/{n}") for n in range(99)) if copies.keepers(row.partition)[0] == "a")
     assert copies.receive(Put(1, 1, (row,)), "a", 0.0) == []
@@ -447,7 +447,7 @@ def test_a_keeper_whose_copy_is_not_complete_takes_no_rows() -> None:
 
 
 def test_who_has_just_answered_is_told_nothing_again() -> None:
-    copies = Copies("a")
+    copies = Replicas("a")
     copies.install(view(1, "a", "b"), 0.0)
     assert [effect for effect in copies.tick(REPEAT) if isinstance(effect, Send)], "nothing was heard of it"
     copies.receive(Kept(1, ()), "b", 1.5 * REPEAT)
@@ -579,7 +579,7 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
 def test_it_is_said_for_whom_a_row_waits() -> None:
     world = World(FIVE)
     leader, *others = world.keepers["a"].copies.keepers(A.partition)
-    keeper = Keeper(leader)
+    keeper = Leader(leader)
     assert keeper.awaited(A.id)[0] == ()
     keeper.install(world.view, 0.0)
     keeper.claim(1, A, 0.0)

@@ -9,16 +9,16 @@ import pytest
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Backoff, Fatal, OneForAll, OneForOne, Restart, RestForOne
 from ringcast.actors.blame import Blame, blame
 from ringcast.actors.supervision import Strategy
-from ringcast.runtime.supervision.children import Family
+from ringcast.runtime.supervision.children import Children
 from ringcast.runtime.supervision.directives import Closed, End, Escalate, Ready, Start, Stop
 from ringcast.runtime.supervision.intensity import Intensity
 
 PLAIN = Backoff(first=1.0, factor=2.0, limit=8.0, jitter=0.0)
 
 
-def family(strategy: Strategy, *children: str, restart: Restart = PERMANENT, is_root: bool = False) -> Family:
+def family(strategy: Strategy, *children: str, restart: Restart = PERMANENT, is_root: bool = False) -> Children:
     """Return a family whose children are up since 0 s."""
-    made = Family(strategy, random.Random(5), is_root=is_root)
+    made = Children(strategy, random.Random(5), is_root=is_root)
     for child in children:
         made.add(child, restart)
         assert made.up(child, 0.0) == []
@@ -50,7 +50,7 @@ def test_an_error_belongs_to_who_waits_for_it(error: Exception, is_asked: bool, 
 
 @pytest.mark.parametrize("strategy", [OneForOne(), OneForAll(), RestForOne()])
 def test_declared_children_start_one_after_the_other(strategy: Strategy) -> None:
-    one = Family(strategy, random.Random(5))
+    one = Children(strategy, random.Random(5))
     assert one.declare([("a", PERMANENT), ("b", TRANSIENT)], 0.0) == [Start("a", 0.0, None, 0)]
     assert one.up("b", 1.0) == []
     assert one.up("a", 1.0) == [Start("b", 0.0, None, 0)]
@@ -60,12 +60,12 @@ def test_declared_children_start_one_after_the_other(strategy: Strategy) -> None
 
 
 def test_a_supervisor_without_children_is_up_at_once() -> None:
-    assert Family(OneForOne(), random.Random(5)).declare([], 0.0) == [Ready()]
+    assert Children(OneForOne(), random.Random(5)).declare([], 0.0) == [Ready()]
 
 
 def test_one_that_cannot_start_holds_up_its_siblings_only_if_they_restart_with_it() -> None:
     for strategy, others in ((OneForOne(backoff=PLAIN), True), (RestForOne(backoff=PLAIN), False)):
-        one = Family(strategy, random.Random(5))
+        one = Children(strategy, random.Random(5))
         one.declare([("a", PERMANENT), ("b", PERMANENT)], 0.0)
         again = Start("a", 1.0, "a", 1)
         assert one.failed("a", 0.0) == ([again, Start("b", 0.0, None, 0)] if others else [again])
@@ -140,7 +140,7 @@ def test_what_happens_to_one_that_is_to_stop_is_no_failure_of_its_own() -> None:
 
 
 def test_one_that_is_just_starting_is_taken_along_too() -> None:
-    one = Family(RestForOne(backoff=PLAIN), random.Random(5))
+    one = Children(RestForOne(backoff=PLAIN), random.Random(5))
     one.declare([("a", PERMANENT), ("b", PERMANENT)], 0.0)
     assert one.up("a", 0.0) == [Start("b", 0.0, None, 0)]
     assert one.failed("a", 1.0) == [Stop("b", False)]
@@ -246,7 +246,7 @@ def test_closing_keeps_all_but_temporary_children() -> None:
 
 
 def test_what_is_declared_no_longer_ends() -> None:
-    one = Family(OneForOne(), random.Random(5))
+    one = Children(OneForOne(), random.Random(5))
     one.declare([("a", PERMANENT), ("b", PERMANENT), ("c", PERMANENT)], 0.0)
     for child in "abc":
         one.up(child, 0.0)
@@ -320,7 +320,7 @@ def test_a_child_that_is_away_comes_up_by_itself_and_counts_nothing() -> None:
 
 
 def test_nobody_waits_for_the_start_of_a_child_that_is_away() -> None:
-    one = Family(OneForAll(), random.Random(0))
+    one = Children(OneForAll(), random.Random(0))
     assert one.declare([("a", PERMANENT), ("b", PERMANENT)], 0.0) == [Start("a", 0.0, None, 0)]
     assert one.moved("a") == [Start("b", 0.0, None, 0)]
     assert one.up("b", 1.0) == [Ready()]
@@ -342,9 +342,9 @@ def test_a_child_that_is_away_is_not_taken_along_and_not_waited_for() -> None:
 # ---- children that another activation has left -------------------------------------------------------
 
 
-def found(strategy: Strategy, *children: str) -> Family:
+def found(strategy: Strategy, *children: str) -> Children:
     """Return the family of a supervisor that begins, and has found children that it believes to be up."""
-    one = Family(strategy, random.Random(5), declares=True)
+    one = Children(strategy, random.Random(5), declares=True)
     for child in children:
         one.add(child, PERMANENT, is_up=True)
     one.reopen()

@@ -16,7 +16,7 @@ import pytest
 
 from ringcast import PERMANENT, OneForAll, OneForOne, RestForOne
 from ringcast.actors.supervision import Strategy
-from ringcast.runtime.supervision.children import Family
+from ringcast.runtime.supervision.children import Children
 from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Start, Stop
 
 AWAY = 30.0
@@ -44,9 +44,9 @@ class World:
 class Person:
     """An actor of the tree; one without children needs the dependency to start."""
 
-    def __init__(self, world: World, name: str, strategy: Strategy, children: list[Person], above: Family) -> None:
+    def __init__(self, world: World, name: str, strategy: Strategy, children: list[Person], above: Children) -> None:
         self.world, self.name, self.children, self.above = world, name, children, above
-        self.family = Family(strategy, world.rng)
+        self.family = Children(strategy, world.rng)
         self.is_up = self.is_closing = False
         self.starts: list[float] = []
         self.attempt = 0
@@ -100,8 +100,8 @@ class Person:
 def grown(world: World, strategy: Strategy, depth: int, width: int) -> tuple[Person, list[Person]]:
     """Return the root, and the leaves of one tree of the defaults below it."""
     leaves: list[Person] = []
-    root = Person(world, "root", OneForOne(), [], Family(OneForOne(), world.rng))
-    root.family = Family(OneForOne(), world.rng, is_root=True)
+    root = Person(world, "root", OneForOne(), [], Children(OneForOne(), world.rng))
+    root.family = Children(OneForOne(), world.rng, is_root=True)
 
     def grow(name: str, level: int) -> Person:
         made = Person(world, name, strategy, [], root.family)

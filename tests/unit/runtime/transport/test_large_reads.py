@@ -12,8 +12,8 @@ import uvloop
 
 from ringcast import Actor, Node, Seeds
 from ringcast.runtime.transport import large_reads as intake
-from ringcast.runtime.transport.large_messages import JOINED, REST, Outgoing
-from ringcast.runtime.transport.large_reads import BASIN, SPARE, Intake
+from ringcast.runtime.transport.large_messages import JOINED, REST, LargeOutgoing
+from ringcast.runtime.transport.large_reads import BASIN, SPARE, LargeReads
 
 PARTS = 900_000
 """Bytes of buffers of which several make a message that does not fit into a basin."""
@@ -52,14 +52,14 @@ def test_what_arrives_is_what_was_sent(new_loop: Callable[[], asyncio.AbstractEv
 
 async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeypatch: pytest.MonkeyPatch) -> None:
     handed: list[object] = []
-    hand_over = Intake._hand_over
+    hand_over = LargeReads._hand_over
 
-    def noted(self: Intake, protocol: asyncio.BaseProtocol) -> None:
+    def noted(self: LargeReads, protocol: asyncio.BaseProtocol) -> None:
         handed.append(type(protocol).__name__)
         assert self._basin is None
         hand_over(self, protocol)
 
-    monkeypatch.setattr(Intake, "_hand_over", noted)
+    monkeypatch.setattr(LargeReads, "_hand_over", noted)
     async with (
         Node(cluster="basins", discovery=[], tls=False) as host,
         Node(cluster="basins", discovery=[Seeds([host.address])], hosts=[], tls=False) as node,
@@ -77,7 +77,7 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
 def test_a_piece_goes_across_buffers_and_leaves_no_crumbs() -> None:
     parts = [memoryview(b"a" * 10), memoryview(b"b" * 10_000), memoryview(b"c" * 10_000)]
     size = sum(map(len, parts))
-    leaving = Outgoing(1, deque(parts), size, False, False, b"", lambda: None, None, size)
+    leaving = LargeOutgoing(1, deque(parts), size, False, False, b"", lambda: None, None, size)
     assert b"".join(leaving.cut(5_010)) == b"a" * 10 + b"b" * 5_000
     assert leaving.left == 15_000
     assert b"".join(leaving.cut(15_000 - REST)) == b"b" * 5_000 + b"c" * 10_000

@@ -21,7 +21,7 @@ from ringcast.runtime.links.link import Link
 from ringcast.runtime.transport import connection as connections
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.connection import LONG_LISTS, MAX_HELLO
-from ringcast.runtime.transport.large_messages import Bulk
+from ringcast.runtime.transport.large_messages import LargeIncoming
 from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial_as, rest_of, trust_like
 from tests.unit.runtime.places import LOCAL, Place, a_place, eventually, gates
@@ -284,7 +284,7 @@ async def test_a_frame_that_never_came_whole_spoils_no_other_peers(there: Place)
 
 def test_a_claimed_length_allocates_nothing() -> None:
     tracemalloc.start()
-    bulk = Bulk([1 << 40, 1 << 40])
+    bulk = LargeIncoming([1 << 40, 1 << 40])
     bulk.take(memoryview(b"x" * 1000))
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()

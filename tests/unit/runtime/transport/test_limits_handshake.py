@@ -14,7 +14,7 @@ from ringcast import Actor, Node, NodeConfig
 from ringcast.discovery.member import Member
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.transport.connection import Connection
-from ringcast.runtime.transport.pending_handshakes import Greeting
+from ringcast.runtime.transport.pending_handshakes import PendingHandshakes
 from ringcast.security.channels import CLIENTS, CONTROL, LINKS
 from tests.unit.runtime.dials import Streams, dial, dial_as, trust_like
 from tests.unit.runtime.places import LOCAL, REMOTE, a_place, eventually
@@ -144,7 +144,7 @@ def far(host: str) -> Far:
 
 def test_half_of_the_places_are_for_members() -> None:
     members = {"m": Member("m", "192.0.2.7:1", {}, 1, frozenset(), False)}
-    greeting = Greeting(NodeConfig(handshakes_pending=4, handshakes_per_address=1), lambda: members)
+    greeting = PendingHandshakes(NodeConfig(handshakes_pending=4, handshakes_per_address=1), lambda: members)
     hosts = ["192.0.2.1", "192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.7", "192.0.2.99", "192.0.2.7"]
     with contextlib.ExitStack() as stack:
         connections = [Connection.__new__(Connection) for _ in hosts]
@@ -158,7 +158,7 @@ def test_half_of_the_places_are_for_members() -> None:
 
 
 def test_one_that_has_hung_up_is_a_stranger(pair: tuple[socket.socket, socket.socket]) -> None:
-    greeting = Greeting(NodeConfig(), lambda: {})
+    greeting = PendingHandshakes(NodeConfig(), lambda: {})
     closed = socket.socket()
     greeting.add(Connection.__new__(Connection), closed)
     closed.close()
