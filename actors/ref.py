@@ -271,3 +271,8 @@ def checked_timeout(timeout: float | None) -> float | None:
     if not is_limit(timeout):
         raise ConfigError(f"timeout={timeout!r}: give a positive number of seconds, or None for the default")
     return min(timeout, LONGEST)
+
+
+def child_name(parent: ActorRef, child: ActorRef) -> str:
+    """Return a child's name among its siblings."""
+    return str(child._key[1]).removeprefix(f"{spawned_path(parent)}/")

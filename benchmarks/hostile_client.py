@@ -44,10 +44,10 @@ from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.call_frame import KEY_MAX
 from ringcast.runtime.clients.client_link import WEIGHED
-from ringcast.runtime.clients.uplink import framed
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.transport.frames import framed
 from ringcast.runtime.transport.peer_limits import CLIENT_BATCH
 from ringcast.security.channels import CLIENTS
 from ringcast.security.credential import Credential, issue

@@ -75,8 +75,7 @@ from .runtime.run import run
 from .security.credential import Credential
 from .security.identity import Identity
 from .security.material import Certificates
-
-__version__ = "0.1.0"
+from .version import __version__ as __version__
 
 __all__ = [
     "EXECUTED",

@@ -30,16 +30,14 @@ from ...actors.ref import ActorRef
 from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
 from ..flow.in_flight import LIGHT, Account, Weighed
-from ..supervision.child_side import PASSING
 from .context import ActivationContext
 from .envelope import Envelope
-from .expiry import expire, shed
+from .handler_tasks import tasks_by_cell
 from .mailbox import Mailbox, lighten
-from .outcomes import bounded, fitting, forget_cancel, went_wrong
-from .ownership import FENCED, NOWHERE
+from .outcomes import bounded, expire, fitting, forget_cancel, shed, went_wrong
+from .ownership import FENCED, NOWHERE, PASSING
 from .runner import DONE, RUNNING, Runner, Suspended, swap_task
 from .streams import serve_stream
-from .tasks import tasks_by_cell
 
 if TYPE_CHECKING:
     from ..durable.transaction import Transaction

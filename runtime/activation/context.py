@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.context import Timer
-from ...actors.ref import ActorRef, is_ref, spawned_path
+from ...actors.ref import ActorRef, child_name, is_ref, spawned_path
 from ...actors.reminders import At, Every
 from ...actors.turn import SINK, current_turn
 from ..durable.transaction import open_transaction
 from ..links.sealed_calls import SealedReplies
-from ..supervision.supervisor_side import child_name, leave_out
+from ..supervision.supervisor_side import leave_out
 from .idempotency import Remembered
 from .ownership import check_run
 from .timers import start_timer

@@ -36,14 +36,14 @@ from ..flow.dead_letters import DeadLetters
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
-from .expiry import cancel_call, stopped
+from .handler_tasks import tasks_by_cell
 from .idempotency import Remembered, make_room
 from .kinds import Kind, Kinds
 from .mailbox import Mailbox
+from .outcomes import cancel_call, stopped
 from .ownership import FENCED, Ownership
 from .runner import Runners
 from .streams import Outflow
-from .tasks import tasks_by_cell
 
 if TYPE_CHECKING:
     from ..durable.node_store import NodeStore

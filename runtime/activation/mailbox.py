@@ -17,8 +17,7 @@ from ringcast.errors import RingcastError
 
 from ...actors.messages import Message
 from ...actors.ref import display
-from ..flow.in_flight import Weighed
-from ..transport.frames import GRANT_EVERY
+from ..flow.in_flight import GRANT_EVERY, Weighed
 from .envelope import Envelope
 
 if TYPE_CHECKING:

@@ -50,6 +50,9 @@ _ALL: Final = (1 << PARTITIONS) - 1
 _NUMBERS: Final = tuple(range(PARTITIONS))
 """One object for each partition: an int of its own for each activation would take memory."""
 
+PASSING = frozenset({"ended", "failed", "restarting"})
+"""Reasons of an end from which a spawned actor may come back: its supervisor has the last word."""
+
 
 class Ownership:
     """What may run on one node."""

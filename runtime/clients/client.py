@@ -46,7 +46,7 @@ from .uplink import IN_FLIGHT_BYTES, GatewayLink, Uplink
 if TYPE_CHECKING:
     from ...security.credential import Credential
     from ...security.secret import Where
-    from ..routing.routes import Route
+    from ..links.route import Route
 
 A = TypeVar("A")
 

@@ -39,7 +39,7 @@ from .pace import LONG
 if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..links.authorization import Sieve
-    from ..routing.routes import Route
+    from ..links.route import Route
     from .gateway import Gateway
 
 WEIGHED = 1024

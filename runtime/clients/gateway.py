@@ -31,12 +31,13 @@ from ...security.identity import Identity
 from ..links.revocation import Review, refusal, withdraw
 from ..transport import frames as wire
 from ..transport.connection import Connection
+from ..transport.frames import framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .budget import Budget
 from .client_link import ClientLink, Relayed
 from .pace import Pace, PacedTunnel, Ration
-from .uplink import check_protocol, framed
+from .uplink import check_protocol
 
 if TYPE_CHECKING:
     from ...security.trust import Trust
@@ -44,10 +45,10 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..config import NodeConfig
     from ..links.authorization import Guard
+    from ..links.route import Route
     from ..links.sealed_calls import Seals
     from ..routing.incoming import Incoming
     from ..routing.router import Router
-    from ..routing.routes import Route
 
 ROUTES_MAX = 8192
 """Routes that are kept for clients; those in use count, too."""

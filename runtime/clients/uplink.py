@@ -23,8 +23,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-import msgpack
-
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
@@ -41,6 +39,7 @@ from ..links.link import Link
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
+from ..transport.frames import framed
 
 if TYPE_CHECKING:
     from ..links.authorization import Sieve
@@ -410,12 +409,6 @@ class Uplink:
         if self._dialling is not None:
             self._dialling.cancel()
             await asyncio.gather(self._dialling, return_exceptions=True)
-
-
-def framed(hello: dict[str, Any]) -> bytes:
-    """Return a hello, its length first."""
-    body = cast("bytes", cast(Any, msgpack).packb(hello))
-    return wire.HEAD.pack(len(body)) + body
 
 
 def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:

@@ -43,8 +43,8 @@ from ringcast.errors import CodecError
 from ...actors.actor import imported_types
 from ...actors.naming import find_class, import_class, travels_by_value, wire_name
 from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, look_through
-from ..transport.peer_limits import Bounds
 from . import extensions, pickles
+from .bounds import Bounds
 from .buffers import BUFFER_CODES, put_together_buffer, put_together_bytes, take_apart_buffer
 from .constructors import construct_error, construct_record
 from .decoded_size import weigh

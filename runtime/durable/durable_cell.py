@@ -50,8 +50,7 @@ from ..activation.runner import DONE, Suspended
 from ..stores import Claimed, Reply, Write, Written
 from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
-from .reminder import Reminder
-from .reminders import Reminders
+from .reminders import Reminder, Reminders
 from .row_names import reply_key
 from .transaction import Transaction, open_transaction
 

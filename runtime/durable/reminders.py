@@ -7,17 +7,24 @@ time of each.
 A reminder that is due and cannot be fired, or whose handler has failed, stays due. It is tried again after a *pause* of
 its own, which holds up neither the actor nor its other reminders. An activation that is about to go fires none: the
 next one does.
+
+A tick is *missed* if no node could fire it within `grace`. The next due time is saved in the transaction of the
+tick, so a tick runs again only if its turn was not saved.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
+from dataclasses import replace
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.values import dataclass
+
+from ...actors.reminders import At, Every
 from ..activation.envelope import Envelope
-from .reminder import Reminder
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
@@ -30,6 +37,9 @@ reminder whose message is gone: nothing but another version of the class will me
 
 UNLEASED = 0.5
 """Seconds until it is looked again whether this node has a lease."""
+
+GRACE = 5.0
+"""Seconds that a tick may be late; of short periods half of one."""
 
 
 class Reminders:
@@ -170,3 +180,60 @@ class Reminders:
             self.forget_ticks()
             if self._cell.actor is not None:
                 self.arm()
+
+
+@dataclass(frozen=True, slots=True)
+class Reminder:
+    """A reminder, as it is kept with the state.
+
+    Attributes:
+        name: Names it within its actor.
+        due: Unix seconds of the next tick.
+        every: Seconds between ticks; None for one only.
+        misfire: See `Every`.
+        method: The message that it tells.
+        args: The message's arguments.
+    """
+
+    name: str
+    due: float
+    every: float | None
+    misfire: str
+    method: str
+    args: tuple[Any, ...]
+
+    @classmethod
+    def at(cls, name: str, when: At | Every, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
+        """Return a new one."""
+        if isinstance(when, At):
+            return cls(name, when.seconds, None, "once", method, args)
+        return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
+
+    @classmethod
+    def from_parts(cls, parts: list[Any]) -> Reminder:
+        """Return the one that was stored."""
+        name, due, every, misfire, method, args = parts
+        return cls(name, due, every, misfire, method, tuple(args))
+
+    def parts(self) -> list[Any]:
+        """Return what is stored of it."""
+        return [self.name, self.due, self.every, self.misfire, self.method, list(self.args)]
+
+    def is_like(self, other: Reminder) -> bool:
+        """Whether another one says the same, but for when it is due: saying it again does not put it off."""
+        return self.every is not None and replace(other, due=self.due) == self
+
+    def is_skipped(self, now: float) -> bool:
+        """Whether the tick that is due is not to be made up for."""
+        if self.every is None or self.misfire != "skip":
+            return False
+        return now - self.due > min(GRACE, self.every / 2)
+
+    def after(self, now: float) -> Reminder | None:
+        """Return the reminder after its tick; None if that was the last."""
+        if self.every is None:
+            return None
+        if self.misfire == "all":
+            return replace(self, due=self.due + self.every)
+        missed = max(math.floor((now - self.due) / self.every), 0)
+        return replace(self, due=self.due + (missed + 1) * self.every)

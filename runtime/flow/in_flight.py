@@ -44,6 +44,9 @@ _STEP: Final = 1 << 20
 _AGAIN: Final = 0.05
 """Seconds between two looks while peers are held."""
 
+GRANT_EVERY: Final = 128
+"""Messages after which their credit is given back: a quarter of the window, so that the sender never stands still."""
+
 
 class Weighed(tuple[ChainEntry, ...]):
     """The chain of a peer's message, which knows what the message counts, and in whose account."""

@@ -9,21 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.errors import EXECUTED, CallError, CodecError
+from ringcast.errors import EXECUTED, CallError
 
 from ...actors.messages import Message
-from ..activation.streams import Inflow
 from ..codec.exceptions import error_from_wire
 from ..transport.frames import PIECE_BYTES
 
 if TYPE_CHECKING:
-    from ..routing.router import Router
-    from ..routing.routes import Route
     from .link import Link
+    from .route import Route
 
 SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
 """Types that pass as they are between actors of one node."""
@@ -41,6 +37,10 @@ class Reader(Protocol):
 
     def end(self) -> None:
         """End, after the items that have arrived."""
+        ...
+
+    def fail(self, error: BaseException) -> None:
+        """Raise `error` at the reader, after the items that have arrived."""
         ...
 
 
@@ -133,7 +133,7 @@ class StreamCall(Call):
 
     __slots__ = ("stream",)
 
-    stream: weakref.ref[Inflow]
+    stream: weakref.ref[Reader]
 
     def fail(self, error: BaseException) -> None:
         """Give the reader an error."""
@@ -143,95 +143,6 @@ class StreamCall(Call):
     def reader(self) -> Reader | None:
         """Return who reads."""
         return self.stream()
-
-
-class LocalSink:
-    """Where answers to callers on this node go; while there is no lease they wait (see `vigil`)."""
-
-    def __init__(self, router: Router, peer: str) -> None:
-        """Belong to the router of node `peer`."""
-        self._router = router
-        self._calls = router.calls
-        self._gate = router.gate
-        self._held: list[tuple[Callable[[int, Any], None], int, Any]] = []
-        self.peer = peer
-
-    def reply(self, number: int, value: Any) -> None:
-        """Resolve the caller's future with an isolated copy."""
-        if monotonic() >= self._gate.until_monotonic:
-            self._hold(self.reply, number, value)
-            return
-        call = self._calls.pop(number, None)
-        if call is None or call.done():
-            return
-        if type(value) not in SCALARS:
-            try:
-                value = self._router.isolate(value)
-            except CodecError as error:
-                call.fail(unencodable(call.route.name, call.message.name, self.peer, error))
-                return
-        call.set_result(value)
-
-    def fail(self, number: int, error: BaseException) -> None:
-        """Fail the caller."""
-        call = self._router.calls.pop(number, None)
-        if call is not None:
-            call.fail(self._router.localize(error))
-
-    def refuse(self, number: int, error: list[Any]) -> None:
-        """Fail the caller with an error as it stands on the wire."""
-        call = self._router.calls.pop(number, None)
-        if call is not None:
-            call.refuse(error, None)
-
-    def item(self, number: int, value: Any) -> None:
-        """Hand an isolated item to the reader."""
-        if monotonic() >= self._gate.until_monotonic:
-            self._hold(self.item, number, value)
-            return
-        call = self._router.calls.get(number)
-        if call is not None and (stream := call.reader()) is not None:
-            stream.feed(self._router.isolate(value))
-
-    def end(self, number: int) -> None:
-        """End the reader's stream."""
-        if monotonic() >= self._gate.until_monotonic:
-            self._hold(self._end, number, None)
-            return
-        call = self._router.calls.pop(number, None)
-        if call is not None and (stream := call.reader()) is not None:
-            stream.end()
-
-    def _end(self, number: int, _: None) -> None:
-        self.end(number)
-
-    def _hold(self, say: Callable[[int, Any], None], number: int, value: Any) -> None:
-        """Keep what a turn has said, as it is now, until it may be said."""
-        try:
-            if type(value) not in SCALARS:
-                value = self._router.isolate(value)
-        except CodecError as error:
-            self.fail(number, unencodable(None, None, self.peer, error))
-            return
-        self._held.append((say, number, value))
-        if not self._router.vigil.hold(self):
-            self.give_up()
-
-    def go_on(self) -> None:
-        """Say what was kept: the lease is back."""
-        held, self._held = self._held, []
-        for say, number, value in held:
-            say(number, value)
-
-    def give_up(self) -> None:
-        """Say in the place of what was kept that it may not be said."""
-        held, self._held = self._held, []
-        router = self._router
-        for _, number, _ in held:
-            call = router.calls.get(number)
-            if call is not None:
-                self.fail(number, router.routes.arrivals.blamed(call, router.vigil.suppressed()))
-                router.host.stop_stream(self, number)
 
 
 def unencodable(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:

@@ -33,9 +33,8 @@ from ...discovery.transport.preamble import preamble
 from ...security.channels import LINKS
 from ...security.identity import Identity
 from ...security.streams import dialled
-from ..clients.uplink import framed
 from ..transport.connection import MAX_HELLO, hello_of
-from ..transport.frames import HEAD
+from ..transport.frames import HEAD, framed
 
 if TYPE_CHECKING:
     from ...security.trust import Trust

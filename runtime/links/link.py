@@ -26,13 +26,13 @@ from ..activation.envelope import Envelope
 from ..activation.runner import SLICE
 from ..codec.codec import Codec
 from ..flow.in_flight import LIGHT, SMALL_BATCH, Account, Weighed
+from ..flow.refusals import not_held_back
 from ..flow.trickle import Trickle
-from ..routing.deadlines import not_held_back
-from ..routing.routes import Route
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
 from .calls import Call, Parcel, unencodable
 from .outbound import HEARING, NO, Outbound
+from .route import Route
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind

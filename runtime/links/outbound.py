@@ -28,8 +28,8 @@ from .calls import PLAIN, Parcel, unencodable
 if TYPE_CHECKING:
     from ..routing.incoming import Incoming
     from ..routing.router import Router
-    from ..routing.routes import Route
     from ..transport.connection import Connection
+    from .route import Route
 
 FLUSH_AT = 128
 """Frames that are written without waiting for the tick's end: the peer begins while more are made."""

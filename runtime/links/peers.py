@@ -43,10 +43,9 @@ from ...security.channels import LINKS
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import explained, has_expired
 from ...security.tunnel import Tunnel
-from ..clients.uplink import framed
 from ..codec.codec import Codec
 from ..transport.connection import Connection
-from ..transport.frames import BYE, PROTOCOL
+from ..transport.frames import BYE, PROTOCOL, framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .certificate_renewal import Pledges

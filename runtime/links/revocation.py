@@ -20,8 +20,8 @@ from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 
 from ...security.identity import NODE, Identity
 from ..activation.envelope import Envelope, Sink
-from ..activation.expiry import cancel_call
 from ..activation.idempotency import Remembered
+from ..activation.outcomes import cancel_call
 from .link import Link
 from .sealed_calls import SealedReplies
 

@@ -31,8 +31,8 @@ from uuid import UUID
 
 import msgpack
 
-import ringcast
 from ringcast.errors import HandshakeRefused, NotAllowed, RingcastError
+from ringcast.version import __version__
 
 from ...actors.ref import SPAWNED, display
 from ...discovery.address import join_address, split_address
@@ -197,7 +197,7 @@ class Control:
             "secret": {"signs": self._trust.signing, "accepts": list(self._trust.accepted)},
             "time": time.time(),
             "versions": {
-                "ringcast": ringcast.__version__,
+                "ringcast": __version__,
                 "protocol": list(PROTOCOL),
                 "python": platform.python_version(),
             },

@@ -60,8 +60,7 @@ from ..supervision.watcher_side import WatcherSide
 from ..transport.peer_limits import client_bounds
 from ..transport.pending_handshakes import admission_of
 from .control import Control
-from .hosted import hosted
-from .options import options, store_option
+from .options import hosted, options, store_option
 from .rerun import renewed, reopened
 from .watchdog import Watchdog
 

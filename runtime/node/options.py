@@ -22,8 +22,11 @@ from urllib.parse import quote
 from ringcast.errors import ConfigError
 from ringcast.values import dataclass
 
+from ...actors.actor import imported_types
+from ...actors.naming import main_module_name
+from ...actors.placement import Labels
 from ...discovery.address import ListenOn, host_and_port, is_loopback, join_address
-from ...discovery.messages.fields import LABELS_MAX, TEXT_MAX
+from ...discovery.messages.fields import HOSTS_MAX, LABELS_MAX, TEXT_MAX
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
@@ -284,3 +287,37 @@ def _labels(given: Mapping[str, str] | None, named: str | None) -> dict[str, str
     if len(given) > LABELS_MAX or any(len(part) > TEXT_MAX for pair in given.items() for part in pair):
         raise ConfigError(f"labels: a node has at most {LABELS_MAX}, of {TEXT_MAX} characters each")
     return dict(given)
+
+
+def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozenset[str]:
+    """Return the names of the classes that a node hosts.
+
+    Args:
+        modules: Those whose classes are wanted, with all that is in their packages; None is every module.
+        labels: The node's; a class that asks for others is not hosted.
+
+    Raises:
+        ConfigError: If these are more classes than a member can name.
+    """
+    names = frozenset(
+        actor.name
+        for actor in imported_types()
+        if (modules is None or _is_within(actor.cls.__module__, modules))
+        and (
+            not isinstance(actor.options.placement, Labels)
+            or all(labels.get(name) == value for name, value in actor.options.placement.wanted)
+        )
+    )
+    if len(names) > HOSTS_MAX:
+        raise ConfigError(
+            f"{len(names)} actor classes are imported, and a node hosts at most {HOSTS_MAX}: Node(hosts=…)"
+        )
+    return names
+
+
+def _is_within(module: str, wanted: Sequence[str]) -> bool:
+    if module == "__main__":
+        module = main_module_name() or module
+        if "__main__" in wanted:
+            return True
+    return any(module == name or module.startswith(f"{name}.") for name in wanted)

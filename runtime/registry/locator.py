@@ -22,7 +22,7 @@ from ..routing.deadlines import NO_NODE
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
-    from ..routing.routes import Route
+    from ..links.route import Route
     from .registry import Registry
 
 AGAIN = 0.005

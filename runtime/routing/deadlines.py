@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, MailboxFull, Unreachable
 
 from ...actors.messages import Message
+from ..flow.refusals import mailbox_full
 from ..flow.remote_load import EARLY
 from ..links.calls import Call, Parcel
 
@@ -27,7 +28,7 @@ GATEWAY = "gateway"
 
 if TYPE_CHECKING:
     from ..flow.remote_load import RemoteLoad
-    from .routes import Route
+    from ..links.route import Route
 
 SWEEP = 0.025
 """Seconds between two looks at the limits."""
@@ -194,19 +195,6 @@ def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
 
 
-def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
-    """Return what a sender gets for whom there was no room in time."""
-    return MailboxFull(
-        f"{actor} has a full mailbox: {method} found no room within its time limit; send less, give it more time, "
-        f"or split the actor",
-        certainty=NOT_SENT,
-        actor=actor,
-        method=method,
-        node=node,
-        place=place,
-    )
-
-
 def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float, node_id: str) -> MailboxFull:
     """Return what a sender gets whose call would not be answered in time, for too many are ahead of it."""
     return MailboxFull(
@@ -231,30 +219,6 @@ def no_room_in_time(route: Route, message: Message, crowd: RemoteLoad, limit: fl
         actor=route.name,
         method=message.name,
         node=None if route.link is None else route.link.peer,
-        place=f"refused at node {node_id}",
-    )
-
-
-def crowded_out(actor: str, method: str, node: str, waiting: int) -> MailboxFull:
-    """Return what a sender gets whose message was taken out of a queue in which it would have run out of time."""
-    return MailboxFull(
-        f"{actor} has more to do than it can: {method} was taken out of its mailbox, with {waiting} more waiting there "
-        f"and little of its time limit left; send less, give it more time, or split the actor",
-        certainty=NOT_SENT,
-        actor=actor,
-        method=method,
-        node=node,
-        place=f"refused at node {node}",
-    )
-
-
-def not_held_back(node_id: str, peer: str) -> MailboxFull:
-    """Return what a peer gets for its messages that sends more although it was asked not to."""
-    return MailboxFull(
-        f"node {node_id} takes no more messages from {peer} for now: those that wait there take more than three times "
-        f"its NodeConfig(link_in_flight_bytes=…) or twice its in_flight_bytes; send less, or let its actors do less",
-        certainty=NOT_SENT,
-        node=node_id,
         place=f"refused at node {node_id}",
     )
 

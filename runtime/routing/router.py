@@ -35,16 +35,19 @@ from ...actors.turn import CHAIN, DEADLINE, TRACE, ChainEntry, Turn, new_chain, 
 from ..activation.cell import NOT_NOW, SUSPENDED
 from ..activation.envelope import Envelope
 from ..activation.ownership import check_run
-from ..activation.streams import Inflow, StreamDeadline
+from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, steers
 from ..durable.transaction import open_transaction
 from ..flow.in_flight import InFlight
-from ..links.calls import PLAIN, SCALARS, Call, LocalSink, Parcel, StreamCall, unencodable
+from ..links.calls import PLAIN, SCALARS, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
+from ..links.route import Route
 from ..transport import frames as wire
 from ..transport.frames import PIECE_BYTES, TELL  # names of the module itself: looked up for each message
 from .deadlines import Deadlines, no_time
-from .routes import Route, Routes
+from .local_replies import LocalSink
+from .routes import Routes
+from .streams import Inflow
 
 if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate

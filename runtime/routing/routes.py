@@ -12,10 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
 from collections.abc import Collection
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, NodeStopped, Unreachable
 
@@ -24,6 +23,7 @@ from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
 from ..flow.remote_load import RemoteLoad
 from ..links.calls import Call, Parcel
+from ..links.route import NOTHING, Route
 from ..transport import frames as wire
 from .deadlines import no_room_in_time, not_in_time
 from .forwarding import Onward
@@ -41,9 +41,6 @@ IDLE = 30.0
 ADRIFT = 1.0
 """Seconds that whoever has sent a call on to a node that is gone has, to hear of that and send it elsewhere."""
 
-NOTHING: Final[deque[Parcel]] = deque(maxlen=0)
-"""What waits in a route in which nothing has waited yet: a deque of its own takes more than the rest of it."""
-
 
 class Linked(Protocol):
     """Who has the links: a node's peers, or a client's one."""
@@ -51,56 +48,6 @@ class Linked(Protocol):
     def link(self, node_id: str) -> Link:
         """Return the link to a node."""
         ...
-
-
-class Route:
-    """This node's way to one actor."""
-
-    __slots__ = (
-        "credit",
-        "crowd",
-        "held",
-        "kept",
-        "key",
-        "kind",
-        "link",
-        "node",
-        "strain",
-        "used",
-        "version",
-        "waiting",
-    )
-
-    def __init__(self, kind: Kind, key: Any, node: str | None) -> None:
-        """Aim at nothing yet."""
-        self.kind = kind
-        self.key = key
-        self.node = node
-        self.version = 0
-        self.link: Link | None = None
-        self.credit = 0
-        self.kept = 0
-        """Credit that is set aside: new messages to the node are held back, or the actor is under strain."""
-        self.held = 0
-        """Large messages under way; later ones wait so that none overtakes."""
-        self.waiting: deque[Parcel] = NOTHING
-        """Messages that wait to be sent; `wait` puts them there."""
-        self.used = 0.0
-        self.strain: RemoteLoad | None = None
-        """What is seen of an actor that lets limits pass; None for others."""
-        self.crowd: RemoteLoad | None = None
-        """The same of told messages that wait for room."""
-
-    def wait(self, parcel: Parcel) -> None:
-        """Put a message behind the others."""
-        if self.waiting is NOTHING:
-            self.waiting = deque()
-        self.waiting.append(parcel)
-
-    @property
-    def name(self) -> str:
-        """The actor's name for people."""
-        return display(self.kind.name, self.key)
 
 
 def _is_counted(call: Call) -> bool:

@@ -19,9 +19,6 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
 
-PASSING = frozenset({"ended", "failed", "restarting"})
-"""Reasons of an end from which a spawned actor may come back: its supervisor has the last word."""
-
 
 class ChildSide:
     """Starts, holds and ends the spawned actors of one node."""

@@ -25,7 +25,7 @@ from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeS
 from ...actors.actor import actor_type
 from ...actors.placement import Local, Placement, check_on
 from ...actors.props import Props, props
-from ...actors.ref import SPAWNED, ActorRef, display, is_spawned, ref_class, require_ref, spawned_path
+from ...actors.ref import SPAWNED, ActorRef, child_name, display, is_spawned, ref_class, require_ref, spawned_path
 from ...actors.supervision import PERMANENT, Restart, Strategy
 from ...actors.supervisor import ChildSpec, Supervisor, specs_of
 from ...discovery.member import Identity
@@ -38,7 +38,7 @@ from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
 from .row_notes import RowNotes
 from .spawn_state import SpawnState
-from .supervisor_side import SupervisorSide, child_name
+from .supervisor_side import SupervisorSide
 
 AGAIN = 0.02
 """Seconds until a name is claimed again whose last bearer has just ended."""

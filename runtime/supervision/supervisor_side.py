@@ -27,10 +27,11 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CallError
 
-from ...actors.ref import ActorRef, is_spawned, spawned_path
+from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
-from .child_side import PASSING, ChildSide, life_of
+from ..activation.ownership import PASSING
+from .child_side import ChildSide, life_of
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
 
@@ -408,11 +409,6 @@ class SupervisorSide:
             host, reason = await self._host.lives.register.find(child._type_name, child._key)
         if host is None:
             self._hear(parent, family, child, "gone", reason or "lost")
-
-
-def child_name(parent: ActorRef, child: ActorRef) -> str:
-    """Return a child's name among its siblings."""
-    return str(child._key[1]).removeprefix(f"{spawned_path(parent)}/")
 
 
 def leave_out(parent: Cell, child: ActorRef) -> None:

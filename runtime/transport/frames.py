@@ -47,7 +47,9 @@ at the client. FOR_CLIENT is what the client's node sends on to the owner; its a
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Any, Final, cast
+
+import msgpack
 
 PROTOCOL: Final = (1, 1)
 """Lowest and highest protocol version that this code speaks."""
@@ -68,8 +70,6 @@ DEFINITIONS: Final = 65_536
 PIECE_BYTES: Final = 64 * 1024
 WINDOW: Final = 512
 """Messages that one node may have ungranted at one actor."""
-GRANT_EVERY: Final = 128
-"""Messages after which their credit is given back: a quarter of the window, so that the sender never stands still."""
 MAX_HOPS: Final = 4
 
 REQUEST: Final = 1
@@ -94,3 +94,9 @@ CALL: Final = 19
 FOR_CLIENT: Final = 20
 AUTHORITIES: Final = 21
 HOLD: Final = 22
+
+
+def framed(hello: dict[str, Any]) -> bytes:
+    """Return a hello, its length first."""
+    body = cast("bytes", cast(Any, msgpack).packb(hello))
+    return HEAD.pack(len(body)) + body

@@ -23,13 +23,14 @@ from ringcast.discovery.transport.knock import token_in
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of
 from ringcast.discovery.transport.seal import Seal
 from ringcast.runtime.clients import call_frame
+from ringcast.runtime.codec.bounds import Bounds
 from ringcast.runtime.codec.codec import MEMBERS, Codec
 from ringcast.runtime.codec.decoded_size import weigh
 from ringcast.runtime.links.sealed_calls import Seals
 from ringcast.runtime.node import control
 from ringcast.runtime.transport.connection import Connection, hello_of
 from ringcast.runtime.transport.frames import HEAD, PIECE_BIT, PIECE_HEAD
-from ringcast.runtime.transport.peer_limits import Bounds, client_bounds
+from ringcast.runtime.transport.peer_limits import client_bounds
 from ringcast.security.identity import identity_of
 from tests.fuzz.wires import ECHO, Wire, defined
 

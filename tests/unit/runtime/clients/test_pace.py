@@ -17,9 +17,9 @@ from ringcast import CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.pace import AT_ONCE, LONG, Pace, Ration
-from ringcast.runtime.clients.uplink import framed
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.transport.frames import framed
 from ringcast.security.channels import CLIENTS
 from tests.unit.runtime.outside import Cart, outside
 from tests.unit.runtime.places import eventually

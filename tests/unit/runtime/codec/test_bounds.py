@@ -21,11 +21,12 @@ from ringcast import Actor, NodeConfig
 from ringcast.actors.naming import find_class, wire_name
 from ringcast.discovery.msgpack_check import EXPANSION, LEVELS, SMALL, look_through
 from ringcast.errors import CallError, CodecError
+from ringcast.runtime.codec.bounds import Bounds
 from ringcast.runtime.codec.codec import MEMBERS, Codec
 from ringcast.runtime.codec.decoded_size import weigh
 from ringcast.runtime.codec.extensions import INT_BYTES_MAX, Code
 from ringcast.runtime.codec.records import COMBINATIONS_MAX
-from ringcast.runtime.transport.peer_limits import Bounds, client_bounds
+from ringcast.runtime.transport.peer_limits import client_bounds
 
 packb: Any = msgpack.packb
 DECODER = 40 * 1024  # bytes of msgpack's own stack, which each Unpacker has

@@ -12,14 +12,14 @@ import pytest
 from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, handler, submit, tell, using
 from ringcast.errors import CallError
 from ringcast.runtime.activation.cell import Cell
-from ringcast.runtime.activation.expiry import shed
+from ringcast.runtime.activation.outcomes import shed
 from ringcast.runtime.activation.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, Runners
 from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load as strains
 from ringcast.runtime.flow.queue_delay import LOOK, NEAR
 from ringcast.runtime.flow.remote_load import CALM, EARLY, ENOUGH, FIRST_PART, HORIZON, PART, RemoteLoad
 from ringcast.runtime.links.calls import Call
-from ringcast.runtime.routing.routes import Route
+from ringcast.runtime.links.route import Route
 from ringcast.runtime.transport.frames import WINDOW
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
 

@@ -33,8 +33,8 @@ from ringcast import (
 )
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.clients.uplink import framed
 from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.transport.frames import framed
 from ringcast.security.channels import CLIENTS
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key
