@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import dataclasses
+import functools
 import inspect
 import os
 import re
@@ -150,7 +151,7 @@ def test_every_knob_has_its_row() -> None:
         for name, parameter in inspect.signature(Node).parameters.items()
         if parameter.kind is parameter.KEYWORD_ONLY
     }
-    code = "".join(f.read_text() for part in ("runtime", "security") for f in (ROOT / part).glob("*.py"))
+    code = "".join(f.read_text() for part in ("runtime", "security") for f in (ROOT / part).rglob("*.py"))
     variables = set(re.findall(r'"(RINGCAST_\w+)"', code))
     assert fields | arguments | variables <= rows
     assert {row for row in rows if row.startswith("RINGCAST_")} <= variables
@@ -200,11 +201,12 @@ def test_every_page_is_in_the_index() -> None:
     assert missing == []
 
 
+@functools.cache
 def members_of_classes() -> dict[str, set[str]]:
     """Return the methods and annotated fields of every class, by its name."""
     found: dict[str, set[str]] = {}
     for part in ("actors", "discovery", "runtime", "security"):
-        for file in (ROOT / part).glob("*.py"):
+        for file in (ROOT / part).rglob("*.py"):
             for node in ast.walk(ast.parse(file.read_text())):
                 if isinstance(node, ast.ClassDef):
                     members = found.setdefault(node.name, set())
@@ -270,7 +272,7 @@ def test_tests_that_the_security_page_names_exist() -> None:
 def test_counts_that_the_security_page_names_exist() -> None:
     table = (DOCS / "security.md").read_text().partition("| count | of what |")[2].partition("## ")[0]
     named = set(re.findall(r"`(\w+)`", table))
-    code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).glob("*.py"))
+    code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).rglob("*.py"))
     words = set(re.findall(r"\w+", code)) | {unopened.name.lower() for unopened in Unopened}
     words |= {rejected.name.lower() for rejected in Rejected}
     assert {name for name in named if name.removeprefix("membership_") not in words} == set()
@@ -280,7 +282,7 @@ def test_counts_that_the_security_page_names_exist() -> None:
 def test_files_and_methods_that_a_page_names_exist(page: str) -> None:
     """Pages name code as `runtime/routing/router.py` and `Router.ask`: both must be there."""
     text = (DOCS / page).read_text()
-    files = re.findall(r"`((?:actors|discovery|runtime|security|ringcast)/\w+\.py)`", text)
+    files = re.findall(r"`((?:actors|discovery|runtime|security|ringcast)/[\w/]+\.py)`", text)
     assert [file for file in files if not (ROOT / file).is_file()] == []
     members = members_of_classes()
     named = re.findall(r"`([A-Z]\w+)\.([a-z]\w*)[`(]", text)
