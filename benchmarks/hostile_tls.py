@@ -191,7 +191,7 @@ def packed(value: object) -> bytes:
 
 def words_of_a_node(stranger: Stranger, victim: Node) -> bytes:
     """Return a hello as the node expects it, and a request behind it."""
-    hello = victim._peers._hello(victim.id)
+    hello = victim._parts.peers._hello(victim.id)
     changes = {
         "node": stranger.says.id,
         "incarnation": stranger.says.incarnation,
@@ -300,7 +300,7 @@ async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attemp
         members = victim._host.kinds.members
         member = members[other.id]
         members[other.id] = replace(member, address=impostor.address)
-        link = victim._peers.link(other.id)
+        link = victim._parts.peers.link(other.id)
         if link.connection is not None:  # members have things to say to each other from the start
             link.down(link.connection, "it is to be dialled anew")
         refused, words = False, "the call was answered"

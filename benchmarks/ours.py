@@ -116,7 +116,7 @@ async def handshakes(node: Node, ref: Simple, count: int) -> Measurement:
 
     samples: list[float] = []
     for i in range(count):
-        link = node._peers.link(owner)
+        link = node._parts.peers.link(owner)
         assert link.connection is not None
         link.connection.abort("cut by the benchmark")
         sent = clock()

@@ -120,7 +120,7 @@ async def profiled(work: str, handler: str, scale: float, address: str | None) -
 
 async def _unpacking(node: Node, work: str, cls: type[Simple]) -> dict[str, float]:
     """Return what the unpacker takes for one frame that each process gets, in us, timed by itself."""
-    link = node._peers.link((await node.locate(node.ref(cls, work))).id)
+    link = node._parts.peers.link((await node.locate(node.ref(cls, work))).id)
     frames: dict[str, list[Any]] = {"server": [wire.REQUEST, 1 << 28, 5, work, 30_000, 3, payload(7)]}
     if work != "R3":
         frames["caller"] = [wire.REPLY, 1 << 28, 7]

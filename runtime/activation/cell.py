@@ -40,12 +40,10 @@ from .runner import DONE, RUNNING, Runner, Suspended, swap_task
 from .streams import serve_stream
 
 if TYPE_CHECKING:
-    from ..durable.transaction import Transaction
     from ..flow.queue_delay import QueueDelay
-    from ..supervision.children import Children
-    from ..supervision.spawn_state import SpawnState
     from .host import Host
     from .idempotency import Remembered
+    from .interfaces import Children, SpawnState, Transaction
     from .kinds import Kind
 
 INLINE_WINDOW = 0.004
@@ -328,9 +326,9 @@ class Cell(Mailbox):
             if not self.kind.begins_plainly:
                 await self._run_on_start(self.actor)
             if isinstance(self.actor, Supervisor):
-                await self.host.lives.declare(self, self.actor)
-            elif self.children is not None and self.children.is_listening:
-                self.host.background(self.host.lives.supervision.adopt_kin(self, self.children))
+                await self.host.lifecycle.declare(self, self.actor)
+            elif self.children is not None:
+                self.host.lifecycle.adopt_children(self)
         except asyncio.CancelledError:
             if self.retiring is not None and not self.host.runners.is_closed and self.task is not None:
                 self.task.uncancel()  # it took too long to start; it goes in order

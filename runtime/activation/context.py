@@ -9,9 +9,7 @@ from ...actors.context import Timer
 from ...actors.ref import ActorRef, child_name, is_ref, spawned_path
 from ...actors.reminders import At, Every
 from ...actors.turn import SINK, current_turn
-from ..durable.transaction import open_transaction
-from ..links.sealed_calls import SealedReplies
-from ..supervision.supervisor_side import leave_out
+from .envelope import ClientSink
 from .idempotency import Remembered
 from .ownership import check_run
 from .timers import start_timer
@@ -19,6 +17,7 @@ from .timers import start_timer
 if TYPE_CHECKING:
     from ...security.identity import Identity
     from .cell import Cell
+    from .interfaces import Transaction
 
 
 class ActivationContext:
@@ -74,7 +73,7 @@ class ActivationContext:
         sink = turn[2][SINK]
         if isinstance(sink, Remembered):
             sink = sink.first
-        return sink.caller if isinstance(sink, SealedReplies) else None
+        return sink.caller if isinstance(sink, ClientSink) else None
 
     def ref(self, cls: type[Any], key: Any) -> Any:
         """Return the ref of a keyed actor."""
@@ -83,7 +82,7 @@ class ActivationContext:
     async def spawn(self, props: Any, name: str | None, restart: Any, on: Any) -> Any:
         """Spawn a child of this actor."""
         await self._permit()
-        return await self._cell.host.lives.spawn(props, name, restart, on, self._cell)
+        return await self._cell.host.lifecycle.spawn(props, name, restart, on, self._cell)
 
     async def stop(self, ref: Any) -> None:
         """Stop an actor; this one itself, and those above it, end after the running turn."""
@@ -92,18 +91,14 @@ class ActivationContext:
         if ref == cell.me:
             cell.retire("ended")
         elif cell.life is not None and is_ref(ref) and cell.key[1].startswith(f"{spawned_path(ref)}/"):
-            cell.host.background(cell.host.lives.stop(ref))  # it waits for this very turn, as all above do
+            cell.host.background(cell.host.lifecycle.stop(ref))  # it waits for this very turn, as all above do
         else:
-            is_child = cell.children is not None and ref in cell.children
-            await cell.host.lives.stop(ref)
-            if is_child and cell.life is not None:
-                leave_out(cell, ref)  # it may never have been started, so that nobody was told of its end
-                await cell.host.lives.notes.write(cell.life)
+            await cell.host.lifecycle.stop(ref, by=cell)
 
     async def watch(self, ref: Any) -> None:
         """Have `on_terminated` called when that actor has ended."""
         check_run(self._cell)
-        await self._cell.host.watches.watch_for(self._cell, ref)
+        await self._cell.host.lifecycle.watch_for(self._cell, ref)
 
     def timer(self, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]) -> Timer:
         """Start a timer that tells this actor one of its own messages."""
@@ -138,5 +133,15 @@ class ActivationContext:
             Unreachable: If its activation is over, or the node has lost its lease.
         """
         check_run(self._cell)
-        await self._cell.host.router.vigil.permit()
+        await self._cell.host.vigil.permit()
         check_run(self._cell)
+
+
+def open_transaction() -> Transaction | None:
+    """Return the transaction that the running code belongs to, if there is one."""
+    turn = current_turn.get()
+    if turn is None:
+        return None
+    cell: Cell = turn[0]
+    transaction = cell.transaction
+    return transaction if transaction is not None and transaction.turn[1] == turn[1] else None

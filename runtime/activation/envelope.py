@@ -6,10 +6,13 @@ third of a slotted object (SPEED notes in docs/architecture.md).
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ...actors.messages import Message
 from ...actors.turn import ChainEntry
+
+if TYPE_CHECKING:
+    from ...security.identity import Identity
 
 
 class Sink(Protocol):
@@ -37,6 +40,39 @@ class Sink(Protocol):
     def end(self, number: int) -> None:
         """End a stream."""
         ...
+
+
+class ErrorSink(Sink, Protocol):
+    """A sink that also takes an error as it stands on the wire."""
+
+    def refuse(self, number: int, error: list[Any]) -> None:
+        """Answer a call with an error."""
+        ...
+
+
+class Sealer(Protocol):
+    """Packs values in the form that clients receive."""
+
+    def seal(self, value: object) -> bytes:
+        """Pack a value, or raise `CodecError`."""
+        ...
+
+    def error(self, error: BaseException) -> list[Any]:
+        """Return an error in its wire form."""
+        ...
+
+
+class ClientSink:
+    """Base class of the sinks of calls that a gateway makes for a client."""
+
+    __slots__ = ("arguments", "caller", "inner", "seals")
+
+    caller: Identity
+    arguments: bytes | None
+    """The digest of the arguments as the client sent them, if the call has an idempotency key."""
+    inner: ErrorSink
+    """The sink that leads to the gateway."""
+    seals: Sealer
 
 
 Envelope = tuple[Message, Any, "dict[str, Any] | None", "Sink | None", int, float, tuple[ChainEntry, ...], "str | None"]

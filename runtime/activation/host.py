@@ -16,6 +16,8 @@ import contextlib
 import contextvars
 import hashlib
 import math
+import random
+import zlib
 from collections.abc import Callable, Container, Coroutine, Iterable
 from functools import partial
 from time import monotonic
@@ -28,10 +30,8 @@ from ...actors.actor import Actor
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import current_turn
 from ...discovery.lease_gate import Gate
-from ...discovery.member import View
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
-from ..durable.durable_cell import DurableCell
 from ..flow.dead_letters import DeadLetters
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
@@ -46,12 +46,7 @@ from .runner import Runners
 from .streams import Outflow
 
 if TYPE_CHECKING:
-    from ..durable.node_store import NodeStore
-    from ..routing.router import Router
-    from ..supervision.spawning import Spawner
-    from ..supervision.watch_handover import WatchHandover
-    from ..supervision.watched_side import WatchedSide
-    from ..supervision.watcher_side import WatcherSide
+    from .interfaces import Lifecycle, Router
 
 LATE = 0.02
 """Seconds between two looks at actors that have something to do before their node may leave."""
@@ -78,11 +73,17 @@ class Host:
         self.dead = dead
         self.gate: Gate
         self.tenancy: Ownership
-        self.lives: Spawner
-        self.watches: WatcherSide
-        self.watched: WatchedSide
-        self.wills: WatchHandover
-        self.durability: NodeStore
+        self.vigil = router.vigil
+        self.lifecycle: Lifecycle
+        self.durable_cell: Callable[[Host, Kind, Any], Cell]
+        """Creates the cell of a durable actor."""
+        self.forward: Callable[[Kind, Any, Envelope, int], None]
+        """Sends a message on to the node that owns its actor."""
+        self.rng = random.Random(zlib.crc32(node_id.encode()))
+        """Draws the jitter of restarts and retries."""
+        self.view_number = 0
+        self.is_leaving = False
+        """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.move_seconds = math.inf
         """How long a turn may run on whose actor belongs elsewhere."""
         self.busy_seconds = UNREAD_SECONDS
@@ -114,22 +115,12 @@ class Host:
         """Return the ref of an activation of this node."""
         return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.life is None else self.node_id)
 
-    def install(self, view: View) -> None:
-        """Take a new view: what belongs elsewhere from now on is handed over."""
-        self.kinds.install(view)
-        self.tenancy.view_changed()
-        self.router.routes.view_changed(view.number)
-        self._move()
-        self.lives.register.install(view)
-        self.lives.supervision.view_changed()
-        me = self.kinds.members.get(self.node_id)
-        if me is not None and me.leaving and not self.is_leaving:
-            self._stand_back()
-        self.durability.view_changed()
+    def view_installed(self) -> None:
+        """Wake the callers of `wait_for_view`."""
         changed, self._view_changed = self._view_changed, asyncio.Event()
         changed.set()
 
-    def _move(self) -> None:
+    def release_moved(self) -> None:
         """Let the keyed actors go that belong elsewhere under the present view."""
         tasks = tasks_by_cell(self)
         slow: list[Cell] = []
@@ -145,12 +136,12 @@ class Host:
         if slow and not (me is not None and me.leaving):  # then `drain` keeps the time
             self.loop.call_later(self.move_seconds, self._cut_short, slow)
 
-    def _stand_back(self) -> None:
+    def release_spawned(self) -> None:
         """Let spawned actors go on elsewhere: this node's credential has ended, and soon nobody reaches them here."""
         tasks = tasks_by_cell(self)
         for cell in list(self.cells()):
             goes_on = cell.life is not None and cell.life.outlives_its_node and not cell.is_going
-            if goes_on and not self.lives.supervision.stops_with_its_parent(cell):
+            if goes_on and not self.lifecycle.stops_with_its_parent(cell):
                 self._retire_now(cell, "leaving", tasks)
 
     def _cut_short(self, cells: list[Cell]) -> None:
@@ -158,11 +149,6 @@ class Host:
         for cell in cells:
             if cell.kind.cells.get(cell.key) is cell:
                 cell.cancel_turns()
-
-    @property
-    def is_leaving(self) -> bool:
-        """Whether the node leaves its cluster: then nothing begins here that nobody has asked for."""
-        return not self.lives.register.is_taking
 
     def patience_with(self, peer: str) -> float:
         """Return how long a peer may stand still in the middle of a message: a member, or the gateway of a client."""
@@ -206,14 +192,14 @@ class Host:
 
     def make_cell(self, kind: Kind, key: Any) -> Cell:
         """Make the cell of an actor whose class is here."""
-        cell = kind.cells[key] = DurableCell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
+        cell = kind.cells[key] = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
         self.activations += 1
         return cell
 
     def next_epoch(self, number: int) -> int:
         """Return the next fencing token: a view's number, by default the present one's; then a count of this node."""
         self._epochs += 1
-        return ((number or self.router.routes.view_number) << 32) | self._epochs
+        return ((number or self.view_number) << 32) | self._epochs
 
     def deliver(self, kind: Kind, key: Any, envelope: Envelope, once: str | None) -> None:
         """Deliver a call of this node to an actor that belongs here."""
@@ -330,7 +316,7 @@ class Host:
     def started(self, cell: Cell) -> None:
         """Note that an actor has been made; a supervisor is up once its children are."""
         if cell.life is not None and not cell.kind.supervises:
-            self.lives.supervision.started(cell)
+            self.lifecycle.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:
         """An actor could not be made: whoever waits is told why, and the next try waits.
@@ -376,12 +362,12 @@ class Host:
             cell.failures = 0
         cell.failures += 1
         if cell.life is None:
-            cell.not_before = now + options.backoff.delay(cell.failures, self.lives.rng)
+            cell.not_before = now + options.backoff.delay(cell.failures, self.rng)
             if cell.retiring is None and self.kinds.owner_or_none(cell.kind, cell.key) != self.node_id:
                 cell.retire("moved")  # the view changed while its failure was on the way
         elif cell.retiring in (None, "ended"):
             cell.retiring = None
-            self.lives.supervision.is_down(cell, "failed", f"{type(fault).__name__}: {fault}")
+            self.lifecycle.is_down(cell, "failed", f"{type(fault).__name__}: {fault}")
 
     def _retire_now(self, cell: Cell, reason: str, tasks: Container[Cell]) -> None:
         """Let an activation go; at once, if nothing runs and nothing needs to be awaited.
@@ -411,21 +397,20 @@ class Host:
             return
         cell.retiring = None
         cell.task = None
-        self.lives.supervision.is_down(cell, "halted" if reason == "restarting" else reason, reason)
+        self.lifecycle.is_down(cell, "halted" if reason == "restarting" else reason, reason)
         if cell.task is None:
             cell.start()
 
     async def _wind_up(self, cell: Cell, reason: str) -> None:
         """Stop children, run `on_stop`, end timers and tasks: the activation is over, the cell is not."""
         cell.cancel_timers()
-        supervision = self.lives.supervision
-        await supervision.close(cell, reason)
+        await self.lifecycle.close(cell, reason)
         actor = cell.actor
         if actor is not None and type(actor).on_stop is not Actor.on_stop:
             cell.number += 1
             current_turn.set((cell, cell.number, (cell.kind.hooks["on_stop"], (), None, None, 0, math.inf, (), None)))
             try:
-                async with asyncio.timeout(supervision.patience):
+                async with asyncio.timeout(self.lifecycle.patience):
                     await cell.run_on_stop(actor, reason)
             except Exception as error:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
@@ -434,13 +419,13 @@ class Host:
         cell.remembered = None
 
     async def _release(self, cell: Cell, reason: str) -> None:
-        await self.lives.supervision.close(cell, reason if cell.is_going else "stopped")  # who was kept until now
+        await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # who was kept until now
         cell.task = None
         if cell.retiring == FENCED:
             return  # it was removed at once
         self._remove(cell, reason)
         if cell.life is not None:
-            self.lives.released(cell, reason)
+            self.lifecycle.released(cell, reason)
 
     def _remove(self, cell: Cell, reason: str) -> None:
         """Forget a cell, and see where what still waits in it belongs."""
@@ -450,16 +435,15 @@ class Host:
         cell.settle()
         if cell.life is not None and reason in ("leaving", FENCED) and cell.life.outlives_its_node:
             for envelope in cell.take_rest():
-                if not self.watches.is_notice(envelope):
-                    self.lives.seeker.seek(None, cell.kind, cell.key, envelope, 0, None)
+                if not self.lifecycle.is_notice(envelope):
+                    self.lifecycle.seek(cell, envelope)
         elif cell.life is not None:
             cell.refuse_rest(lambda envelope: stopped(cell, envelope))
         else:
             for envelope in cell.take_rest():
-                if not self.watches.is_notice(envelope):
+                if not self.lifecycle.is_notice(envelope):
                     self.redeliver(cell.kind, cell.key, envelope)
-            self.watched.released(cell.kind.name, cell.key, reason)
-        self.watches.released(cell, reason)
+        self.lifecycle.removed(cell, reason)
         self.tenancy.leave(cell)
         self.note_retired()
 
@@ -472,7 +456,7 @@ class Host:
                 cell = kind.cells.get(key) or self.activate(kind, key)
                 cell.accept(envelope)
             else:
-                self.router.routes.forward(kind, key, envelope, 0)
+                self.forward(kind, key, envelope, 0)
         except CallError as error:
             if envelope[3] is not None:
                 envelope[3].fail(envelope[4], error)
@@ -515,7 +499,7 @@ class Host:
             cell.cancel_timers()
             self._remove(cell, FENCED)
             if cell.life is not None:
-                self.lives.released(cell, FENCED)
+                self.lifecycle.released(cell, FENCED)
             if cell.task is not None or cell.side:
                 if not was_going:  # else it is about to end
                     cell.cancel_turns()
@@ -527,7 +511,7 @@ class Host:
         """Wait until all activations are gone, then cancel what still runs."""
         end = monotonic() + seconds
         while True:
-            self.lives.refuse_spawns()
+            self.lifecycle.refuse_spawns()
             is_awaited = self._let_go()
             left = end - monotonic()
             if left <= 0 or not any(True for _ in self.cells()):
@@ -539,7 +523,7 @@ class Host:
                 continue
         self._is_drained = True
         for cell in list(self.cells()):
-            if not cell.is_going and not self.lives.supervision.stops_with_its_parent(cell):
+            if not cell.is_going and not self.lifecycle.stops_with_its_parent(cell):
                 cell.retire("leaving")
             cell.cancel_turns()
         for _ in range(50):
@@ -556,9 +540,9 @@ class Host:
         going = [cell for cell in self.cells() if not cell.is_going]
         if not going:
             return False
-        has_heirs, tasks, is_awaited = self.lives.has_heirs(), None, False
+        has_heirs, tasks, is_awaited = self.lifecycle.has_heirs(), None, False
         for cell in going:
-            if self.lives.supervision.stops_with_its_parent(cell):
+            if self.lifecycle.stops_with_its_parent(cell):
                 continue
             if cell.queue and not has_heirs:
                 if cell.pause is None:
@@ -622,7 +606,6 @@ class Host:
     def end(self, why: str) -> None:
         """Begin nothing of the node's own any more; who waits for others waits no longer."""
         self.ended = why
-        self.lives.register.stop()
         self._view_changed.set()
 
     async def stop_background(self) -> None:

@@ -19,8 +19,7 @@ from weakref import WeakKeyDictionary, ref
 
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
-from ..links.sealed_calls import SealedReplies, Seals
-from .envelope import Sink
+from .envelope import ClientSink, Sealer, Sink
 
 KEEP = 24 * 3600.0
 """Seconds that a reply is remembered."""
@@ -61,7 +60,7 @@ class _Kept:
         self._size -= self._sizes.pop(one, 0)
 
 
-_of_clients: WeakKeyDictionary[Seals, dict[str, _Kept]] = WeakKeyDictionary()
+_of_clients: WeakKeyDictionary[Sealer, dict[str, _Kept]] = WeakKeyDictionary()
 """By node, which each has its own seals, and by the credential's name."""
 
 
@@ -140,7 +139,7 @@ class Remembered:
         self.is_done = True
         first = self.first
         try:
-            if isinstance(first, SealedReplies):
+            if isinstance(first, ClientSink):
                 self._value = value = _Sealed(first.seals.seal(value))
                 names = _of_clients.setdefault(first.seals, {})
                 names.setdefault(first.caller.name, _Kept()).add(self, len(value) + _AROUND)
@@ -155,7 +154,7 @@ class Remembered:
     def _answer(self, sink: Sink, number: int, value: Any) -> None:
         if not isinstance(value, _Sealed):
             sink.reply(number, value)
-        elif isinstance(sink, SealedReplies):
+        elif isinstance(sink, ClientSink):
             sink.inner.reply(number, bytes(value))
         else:  # a key that begins as those of clients do
             sink.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
@@ -187,4 +186,4 @@ def make_room(remembered: dict[tuple[str, str], Remembered]) -> None:
 
 def _as_they_came(arguments: bytes, sink: Sink) -> bytes:
     """Return the digest that tells a retry from a mistake: a client's is of what it has sent."""
-    return sink.arguments or arguments if isinstance(sink, SealedReplies) else arguments
+    return sink.arguments or arguments if isinstance(sink, ClientSink) else arguments

@@ -141,7 +141,7 @@ class Relayed(Call):
                 self.client.item(self.asked, item)
         except CodecError as error:
             self.fail(error)
-            self.client.router.abandon(self.number)
+            self.client._router.abandon(self.number)
 
     def end(self) -> None:
         """Pass the end of a stream on."""
@@ -155,6 +155,7 @@ class ClientLink(Link):
     def __init__(self, gateway: Gateway, client: Identity) -> None:
         """Belong to a client who has proved who it is."""
         kinds = gateway.host.kinds
+        self._router = gateway.router
         super().__init__(
             f"client {client.name}",
             gateway.trust.node_id,
@@ -305,12 +306,12 @@ class ClientLink(Link):
     def _abandon(self, call: Relayed) -> None:
         """Cancel a call whose client is gone, or has cancelled it."""
         self.over(call)
-        self.router.abandon(call.number)
+        self._router.abandon(call.number)
 
     def withdraw(self, call: Relayed, error: NotAllowed) -> None:
         """End a call that the client may not make any more, and say so."""
         call.fail(error)
-        self.router.abandon(call.number)
+        self._router.abandon(call.number)
 
     # ---- receiving -----------------------------------------------------------------------------------
 
@@ -404,7 +405,7 @@ class ClientLink(Link):
             case [wire.PULL, int() as number, int() as count] if 0 < count <= PULL_MAX:
                 call = self._asked.get(number)
                 if call is not None:
-                    self.router.pull(call.number, count)
+                    self._router.pull(call.number, count)
             case [wire.ACK, int() as count] if self.connection is not None and count > 0:
                 self.connection.acknowledged(count)
             case [wire.BYE]:
@@ -451,13 +452,13 @@ class ClientLink(Link):
             raise CodecError(f"call {asked} was made before, and is not over")
         try:
             message = self._admitted(frame)
-            route = self.router.routes.to(frame.class_name, frame.key, frame.node)
+            route = self._router.routes.to(frame.class_name, frame.key, frame.node)
         except (NotAllowed, CallError) as error:
             self._turn_down(frame, error)
             return
         self.gateway.route_used(route)
         self.gateway.review()
-        router = self.router
+        router = self._router
         number = router.number = router.number + 1
         call = Relayed(loop=self.loop)
         call.number = number
@@ -494,7 +495,7 @@ class ClientLink(Link):
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
         call.parcel = parcel = Parcel(PASSING, call.number, frame, buffers, call.receipt)
-        self.router.routes.send(route, parcel)
+        self._router.routes.send(route, parcel)
 
     def _admitted(self, frame: CallFrame) -> Message:
         """Return what the call is of, if there is room for it and the rules allow it.

@@ -42,7 +42,7 @@ from ...actors.durable import DurableActor
 from ...actors.reminders import At, Every
 from ...actors.turn import current_turn
 from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
-from ..activation.context import ActivationContext
+from ..activation.context import ActivationContext, open_transaction
 from ..activation.envelope import Envelope
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
 from ..activation.outcomes import fitting
@@ -52,12 +52,13 @@ from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
 from .reminders import Reminder, Reminders
 from .row_names import reply_key
-from .transaction import Transaction, open_transaction
+from .transaction import Transaction
 
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..activation.runner import Runner
+    from .node_store import NodeStore
 
 __all__ = ["DurableCell"]
 
@@ -94,12 +95,12 @@ class DurableCell(Cell):
         "transaction",
     )
 
-    def __init__(self, host: Host, kind: Kind, key: Any) -> None:
+    def __init__(self, store: NodeStore, host: Host, kind: Kind, key: Any) -> None:
         """Make an empty cell."""
         super().__init__(host, kind, key)
         self.transaction: Transaction | None = None
         self.is_saving = False
-        self._durability = host.durability
+        self._durability = store
         self.alarms = Reminders(self)
         self._row = self._durability.row_of(kind.actor, key)
         self._form = self._durability.form_of(kind.actor)
@@ -505,8 +506,8 @@ class DurableCell(Cell):
     # ---- for the context ---------------------------------------------------------------------------
 
     def _open(self, what: str) -> Transaction:
-        transaction = open_transaction()
-        if transaction is None or transaction is not self.transaction:
+        transaction = self.transaction
+        if transaction is None or transaction is not open_transaction():
             raise RuntimeError(
                 f"context.{what} belongs into a handler or hook of {self.name} that is not read_only, before it ends"
             )

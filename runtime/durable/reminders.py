@@ -149,7 +149,7 @@ class Reminders:
         """The handler of a tick has raised; return the seconds until it is tried again."""
         failures = self._failures[name] = self._failures.get(name, 0) + 1
         cell = self._cell
-        pause = cell.kind.actor.options.supervision.backoff.delay(failures, cell.host.lives.rng)
+        pause = cell.kind.actor.options.supervision.backoff.delay(failures, cell.host.rng)
         self._pauses[name] = monotonic() + pause
         return pause
 

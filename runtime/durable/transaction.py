@@ -15,13 +15,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
-from ...actors.turn import Turn, current_turn
+from ...actors.turn import Turn
 from ..activation.timers import start_timer, timer_message
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
 
-__all__ = ["Transaction", "open_transaction"]
+__all__ = ["Transaction"]
 
 Effect = Callable[[], Awaitable[None] | None]
 
@@ -97,13 +97,3 @@ class Transaction:
 
         self.keep(start)
         return Timer(cancel)
-
-
-def open_transaction() -> Transaction | None:
-    """Return the transaction that the running code belongs to, if there is one."""
-    turn = current_turn.get()
-    if turn is None:
-        return None
-    cell: Cell = turn[0]
-    transaction = cell.transaction
-    return transaction if transaction is not None and transaction.turn[1] == turn[1] else None

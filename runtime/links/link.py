@@ -36,10 +36,9 @@ from .route import Route
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind
-    from ..routing.incoming import Incoming
-    from ..routing.router import Router
     from ..transport.connection import Connection
     from .authorization import Sieve
+    from .interfaces import Incoming, Router
 
 CANCELLED_KEPT = 10.0
 """Seconds for which a cancel that overtook its call is remembered."""

@@ -26,9 +26,8 @@ from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
 from .calls import PLAIN, Parcel, unencodable
 
 if TYPE_CHECKING:
-    from ..routing.incoming import Incoming
-    from ..routing.router import Router
     from ..transport.connection import Connection
+    from .interfaces import Incoming, Router
     from .route import Route
 
 FLUSH_AT = 128

@@ -55,8 +55,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..config import NodeConfig
-    from ..routing.incoming import Incoming
-    from ..routing.router import Router
+    from .interfaces import Incoming, Router
 
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0

@@ -17,7 +17,7 @@ could otherwise drop any activation that it may tell something.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
 
@@ -27,7 +27,7 @@ from ...actors.messages import HandlerOptions, Message
 from ...actors.ref import display, unknown_messages
 from ...discovery.msgpack_check import look_through
 from ...security.identity import CLIENT, Identity
-from ..activation.envelope import Sink
+from ..activation.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_to_wire
 from .authorization import short_name
 from .calls import unencodable
@@ -40,14 +40,6 @@ PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
 
 CALLERS_KEPT = 1024
 """Clients whose identities are kept as they were decoded."""
-
-
-class ErrorSink(Sink, Protocol):
-    """A sink that also takes an error as it stands on the wire."""
-
-    def refuse(self, number: int, error: list[Any]) -> None:
-        """Answer a call with an error."""
-        ...
 
 
 class Seals:
@@ -157,10 +149,10 @@ def check_exposed(message: Message, key: Any) -> None:
         )
 
 
-class SealedReplies:
+class SealedReplies(ClientSink):
     """The sink of a call that a gateway makes for a client."""
 
-    __slots__ = ("arguments", "caller", "inner", "is_told", "packed", "peer", "seals")
+    __slots__ = ("is_told", "packed", "peer")
 
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Stand before the sink that leads to the gateway.

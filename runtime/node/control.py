@@ -43,6 +43,7 @@ from ...security.channels import CONTROL
 from ...security.streams import accepted
 from ..routing.node_calls import SYSTEM
 from ..supervision.child_side import supervisor_of
+from ..supervision.spawn_state import life_of, spawn_state_of
 from ..transport.frames import HEAD, PROTOCOL
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..config import NodeConfig
     from ..registry.rows import Row
+    from ..supervision.lifecycle import Lifecycle
     from .node import Node
 
 MAX_REQUEST: Final = 64 * 1024
@@ -95,13 +97,16 @@ def opened(body: bytes) -> dict[str, Any]:
 class Control:
     """Answers the command line's questions about one node."""
 
-    def __init__(self, node: Node, host: Host, trust: Trust, membership: Membership, config: NodeConfig) -> None:
+    def __init__(
+        self, node: Node, host: Host, lifecycle: Lifecycle, trust: Trust, membership: Membership, config: NodeConfig
+    ) -> None:
         """Belong to one node; `trust` says who may ask."""
         self._config = config
         self._shaking: dict[asyncio.Task[Any] | None, None] = {}
         self._answering = 0
         self._node = node
         self._host = host
+        self._lifecycle = lifecycle
         self._trust = trust
         self._membership = membership
         self.refused = 0
@@ -229,8 +234,8 @@ class Control:
             if wanted is None or is_named(kind.name, wanted):
                 total += len(kind.cells)
                 cells = (cell for _, cell in zip(range(limit - len(listed)), kind.cells.values(), strict=False))
-                listed.extend(_shown(cell) for cell in cells)
-        for row, why in self._host.lives.register.waiting():
+                listed.extend(_shown(cell, self._lifecycle) for cell in cells)
+        for row, why in self._lifecycle.registry.waiting():
             if wanted is None or is_named(row.id[0], wanted):
                 total += 1
                 if len(listed) < limit:
@@ -279,19 +284,19 @@ def _full_name(wanted: str, names: Collection[str]) -> str:
             raise RingcastError(f"{wanted!r} may be any of {', '.join(fitting)}; give the whole name")
 
 
-def _shown(cell: Cell) -> dict[str, Any]:
+def _shown(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
     now = monotonic()
     running = [] if cell.current is None else [(cell.current, cell.since)]
     running += [(envelope, since) for envelope, _, since, _ in (cell.side or {}).values()]
     return {
         "actor": cell.name,
         "class": cell.kind.name,
-        "state": _state(cell),
+        "state": _state(cell, lifecycle),
         "mailbox": len(cell.queue or ()) + len(cell.parked or ()),
         "running": [{"method": envelope[0].name, "seconds": round(now - since, 3)} for envelope, since in running],
         "supervisor": supervisor_of(cell),
-        "restart": None if cell.life is None else cell.life.restart.value,
-        "restarts": 0 if cell.life is None else cell.life.restarts,
+        "restart": None if cell.life is None else life_of(cell).restart.value,
+        "restarts": 0 if cell.life is None else life_of(cell).restarts,
         "failures": cell.failures,
     }
 
@@ -313,11 +318,11 @@ def _waiting(row: Row, why: str) -> dict[str, Any]:
     }
 
 
-def _state(cell: Cell) -> str:
-    life = cell.life
+def _state(cell: Cell, lifecycle: Lifecycle) -> str:
+    life = spawn_state_of(cell)
     if cell.is_going:
         return "ending"
-    if cell.host.lives.supervision.is_failing(cell, monotonic()):
+    if lifecycle.supervisors.is_failing(cell, monotonic()):
         return "failing"
     if cell.actor is not None and cell.retiring is None:
         return "active"

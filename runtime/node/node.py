@@ -11,54 +11,35 @@ import contextlib
 import os
 import socket
 import weakref
-import zlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import partial
 from types import ModuleType, TracebackType
 from typing import Any, NoReturn, Self, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
-from ...actors.actor import Actor, on_defined
+from ...actors.actor import on_defined
 from ...actors.placement import Placement
 from ...actors.props import Props
-from ...actors.ref import ActorRef, require_ref
+from ...actors.ref import require_ref
 from ...actors.supervision import PERMANENT, Restart
 from ...discovery.address import split_address
 from ...discovery.forks import leave_to_parent, tell_in_children
-from ...discovery.lease_gate import NEVER, Gate
-from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, View, ViewChanged
-from ...discovery.partitions.groups import Groups, digest_of
-from ...discovery.partitions.ring import foresee
+from ...discovery.lease_gate import NEVER
+from ...discovery.member import Event, Member, View, ViewChanged
 from ...discovery.sources.source import Source
 from ...security.channels import CLIENTS, CONTROL, LINKS
 from ...security.material import Certificates
 from ...security.secret import Where
-from ..activation.host import Host
-from ..activation.kinds import Kinds
-from ..activation.lease import LeaseWatch
-from ..activation.ownership import Ownership
-from ..clients.gateway import Gateway
-from ..codec.codec import Codec
 from ..config import NodeConfig
-from ..durable.node_store import NodeStore
 from ..flow.dead_letters import DeadLetters
-from ..links.authorization import Authorize, Guard
-from ..links.peers import Peers
-from ..links.sealed_calls import Seals
+from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
-from ..routing.incoming import Incoming
-from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
 from ..stores import Store
-from ..supervision.spawning import Spawner
-from ..supervision.watch_handover import WatchHandover
-from ..supervision.watched_side import WatchedSide
-from ..supervision.watcher_side import WatcherSide
-from ..transport.peer_limits import client_bounds
-from ..transport.pending_handshakes import admission_of
+from .assembly import Parts
+from .cluster_events import ClusterEvents
 from .control import Control
 from .options import hosted, options, store_option
 from .rerun import renewed, reopened
@@ -205,118 +186,22 @@ class Node:
         self._has_ended = False
         self._forget_definitions: Callable[[], None] = _nothing
         self._log = get_logger("ringcast").bind(node=self.id)
-        from ...discovery.membership import Membership  # not before there is a node: it is a tenth of what is loaded
-
         config = self._config
-        self._profile = profile = config.membership_profile(is_local=self._options.is_local)
-        self._gate = gate = Gate()
-        self._vigil = vigil = LeaseWatch(self.id, gate, profile.lease)
-        self._groups = groups = Groups(self._options.quorum)
-        router, earlier = self._router, vars(self._router).get("routes")
-        Router.__init__(
-            router,
-            self.id,
-            config.ask_timeout,
-            config.copy_local,
-            config.in_flight_bytes,
-            config.link_in_flight_bytes,
-            gate,
-            vigil,
+        self._parts = parts = Parts(
+            self._options, config, self._router, self._store, self._authorize, self.dead_letters
         )
-        if earlier is not None:  # refs must not take a route of an earlier run for one of this
-            router.routes.version = earlier.version + 1
-        allows_pickle = config.allows_pickle(is_encrypted=self._trust.is_encrypted)
-        self._codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
-        kinds = Kinds(self.id, router, allows_pickle, groups)
-        kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
-        self._host = host = Host(self.id, router, kinds, self._codec, self.dead_letters)
-        self._tenancy = tenancy = Ownership(self.id, kinds, gate, vigil)
-        host.gate, host.tenancy, host.move_seconds, tenancy.host = gate, tenancy, profile.drain, host
-        host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
-        self._arrivals = arrivals = Incoming(self.id, host, router)
-        self._peers = Peers(self._trust, config, self._codec, plain, router, host, arrivals)
-        self._system = system = NodeCalls(self.id, router, host, config.ask_timeout)
-        system.peers = self._peers
-        routes = router.routes
-        router.host = routes.host = host
-        routes.peers, routes.arrivals, routes.has_register = self._peers, arrivals, True
-        arrivals.peers, arrivals.verbs = self._peers, system.verbs
-        arrivals.seals = seals = self._make_seals()
-        arrivals.guard = guard = Guard(self.id, self._options.cluster, self._authorize)
-        self._gateway = Gateway(self._trust, config, plain, router, host, arrivals, guard, seals)
-        host.lives = Spawner(
-            host, system, config.root, seed=zlib.crc32(self.id.encode()), patience=config.drain_timeout
+        self._host = host = parts.host
+        host.kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
+        self._cluster_events = ClusterEvents(
+            parts,
+            on_view=self._changed.set,
+            on_event=self._tell,
+            on_connection=self._take,
+            on_failure=self._membership_failed,
         )
-        host.watches, host.watched, host.wills = (
-            WatcherSide(host, system),
-            WatchedSide(host, system),
-            WatchHandover(host, system),
-        )
-        host.durability = self._durability = NodeStore(
-            host,
-            plain,
-            self._store,
-            max_state_bytes=config.max_state_bytes,
-            patience=config.store_timeout,
-            start_patience=config.store_start_timeout,
-            user=partial(self._options.describe, self._trust) if self._options.describe is not None else None,
-        )
+        self._membership = self._cluster_events.membership
         self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
-        self._membership = Membership(
-            trust=self._trust,
-            listen=self._options.listen,
-            advertise=self._options.advertise,
-            labels=self._options.labels,
-            hosts=frozenset(),
-            hosts_by_value=allows_pickle and self._options.hosts is None,
-            discovery=self._options.discovery,
-            profile=profile,
-            gate=gate,
-            shares_of=groups.shares_of,
-            on_met=foresee,
-            on_opened=lambda opened: self._from_thread(tenancy.wake),
-            on_lease=lambda: self._from_thread(vigil.leased),
-            on_fence=lambda why, me: self._from_thread(self._fence, me),
-            on_view=lambda view: self._from_thread(self._install, view),
-            on_event=lambda event: self._from_thread(self._tell, event),
-            on_connection=lambda sock, channel: self._from_thread(self._take, sock, channel),
-            on_failure=lambda error: self._from_thread(self._membership_failed, error),
-            admission=admission_of(config),
-            archive=self._options.archive,
-            expect=self._options.expect,
-            may_found=self._options.may_found,
-            trusts_refusal=config.trust_refused,
-            config_digest=digest_of(self._options.split_brain),
-        )
-        groups.changed = self._membership.reshare
-        self._durability.on_opened = self._names_store
-        tenancy.emptied = self._membership.emptied
-        self._peers.on_up = host.lives.register.linked
-        self._peers.on_over = host.lives.register.shut_out
-        vigil.refused += [tenancy, routes, self._peers]
-        vigil.on_changed = self._lease_changed
-        self._control = Control(self, host, self._trust, self._membership, config)
-
-    def _make_codec(self, allow_pickle: bool) -> Codec:
-        return Codec(
-            allow_pickle=allow_pickle,
-            ref_type=ActorRef,
-            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
-            ref_from_wire=lambda parts: self._host.kinds.ref_from_wire(parts),
-            actor_type=Actor,
-        )
-
-    def _make_seals(self) -> Seals:
-        codec = Codec(
-            allow_pickle=False,
-            ref_type=ActorRef,
-            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
-            ref_from_wire=lambda parts: self._host.kinds.known_ref(*parts),
-            actor_type=Actor,
-            bounds=client_bounds(self._config),
-            has_tracebacks=self._config.client_tracebacks,
-        )
-        return Seals(codec, self.id, self._options.cluster, has_tracebacks=self._config.client_tracebacks)
+        self._control = Control(self, host, parts.lifecycle, self._trust, self._membership, config)
 
     # ---- beginning and end -------------------------------------------------------------------------
 
@@ -337,8 +222,7 @@ class Node:
             )
         self._state = "starting"
         self._loop = asyncio.get_running_loop()
-        self._router.loop = self._router.routes.loop = self._router.limits.loop = self._loop
-        self._host.loop = self._host.runners.loop = self._vigil.loop = self._loop
+        self._parts.bind(self._loop)
         self._first_view = self._loop.create_future()
         self._membership.update(hosts=self._hosted())
         self._joining = joining = asyncio.ensure_future(self._join(self._first_view))
@@ -359,17 +243,17 @@ class Node:
         self._host.background(self._follow_trust())
         self._router.stopped = None
         self._state = "running"
-        self._durability.view_changed()  # reminders that came due before actors might run here
+        self._parts.store.view_changed()  # reminders that came due before actors might run here
         self._has_begun.set()
         self._log.info("node has joined", cluster=self._options.cluster, address=self.address, view=self.view.number)
 
     async def _join(self, first_view: asyncio.Future[None]) -> None:
-        await self._durability.start(self._hosted())
+        await self._parts.store.start(self._hosted())
         await self._membership.start()
         await first_view
         with contextlib.suppress(TimeoutError):  # a node whose cluster has no majority at present is a member, too
-            async with asyncio.timeout(self._profile.lease):
-                await self._vigil.first.wait()
+            async with asyncio.timeout(self._parts.profile.lease):
+                await self._parts.vigil.first.wait()
 
     async def leave(self) -> None:
         """Hand the actors over and leave; any number of times. A start under way ends with `NodeStopped`.
@@ -395,13 +279,13 @@ class Node:
 
     async def _leave(self) -> None:
         self._state = "leaving"
-        self._host.lives.register.is_taking = False
+        self._host.is_leaving = True
         self._forget_definitions()
         if self._has_membership:
             await self._hand_over(self._config.drain_timeout)
         else:  # there is no lease, and no view by which anything could be handed over
-            self._vigil.end()
-            await asyncio.gather(self._host.drain(0.0), self._gateway.leave(0.0))
+            self._parts.vigil.end()
+            await asyncio.gather(self._host.drain(0.0), self._parts.gateway.leave(0.0))
         await self._end(f"node {self.id} has left its cluster")
         self._watchdog.stop()
         for queue in self._events:
@@ -414,24 +298,25 @@ class Node:
         """Let turns end and others take over what is here, within so many seconds; then be in no view any more."""
         with contextlib.suppress(Exception):
             await self._membership.announce_leaving()
-        await asyncio.gather(self._host.drain(patience), self._gateway.leave(patience))
-        await self._host.watches.handed_over(patience)
-        await self._host.lives.handed_over(patience)
-        await self._system.posted(GOODBYES)
-        await self._peers.pay()
-        self._vigil.end()
+        await asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
+        await self._parts.lifecycle.watchers.handed_over(patience)
+        await self._parts.lifecycle.spawner.handed_over(patience)
+        await self._parts.system.posted(GOODBYES)
+        await self._parts.peers.pay()
+        self._parts.vigil.end()
         await self._membership.release()
-        await self._peers.hear_out()
+        await self._parts.peers.hear_out()
 
     async def _end(self, why: str) -> None:
         """Close all and leave nothing running."""
         self._state = "stopped"
         self._router.stop(why)
         self._host.end(why)
-        self._gateway.stop()
-        await self._peers.stop()
+        self._parts.registry.stop()
+        self._parts.gateway.stop()
+        await self._parts.peers.stop()
         await self._host.stop_background()
-        await self._durability.stop()
+        await self._parts.store.stop()
         await self._membership.stop()
 
     async def __aenter__(self) -> Self:
@@ -453,7 +338,7 @@ class Node:
         async with self:
             yield
 
-    # ---- actors --------------------------------------------------------------------------------
+    # ---- actors --------------------------------------------
 
     def ref(self, cls: type[A], key: Any) -> A:
         """Return the ref of a keyed actor, typed as its class.
@@ -487,7 +372,7 @@ class Node:
             Unreachable: If no member can run it.
         """
         self._require_running("spawn")
-        return cast(A, await self._host.lives.spawn(props, name, restart, on, None))
+        return cast(A, await self._parts.lifecycle.spawner.spawn(props, name, restart, on, None))
 
     async def supervise(self, cls: type[A], name: str) -> A:
         """Start a supervisor with its children, once for the cluster; return the ref of the living one of that name.
@@ -501,12 +386,12 @@ class Node:
             Unreachable: If no member hosts it.
         """
         self._require_running("supervise")
-        return cast(A, await self._host.lives.supervise(cls, name))
+        return cast(A, await self._parts.lifecycle.spawner.supervise(cls, name))
 
     async def stop(self, ref: object) -> None:
         """Stop an actor for good; a keyed one is deactivated. Returns when it has ended."""
         self._require_running("stop")
-        await self._host.lives.stop(ref)
+        await self._parts.lifecycle.spawner.stop(ref)
 
     async def locate(self, ref: object) -> Member:
         """Return the member where an actor is, or would be activated.
@@ -516,7 +401,7 @@ class Node:
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
-        return self._host.kinds.members[await self._host.lives.locate(target)]
+        return self._host.kinds.members[await self._parts.lifecycle.spawner.locate(target)]
 
     # ---- the cluster -----------------------------------------------------------------------------
 
@@ -534,7 +419,7 @@ class Node:
     @property
     def ready(self) -> bool:
         """Whether calls can be routed, which takes a lease; for readiness probes."""
-        return self._is_running and self._gate.is_open
+        return self._is_running and self._parts.gate.is_open
 
     @property
     def _is_running(self) -> bool:
@@ -600,14 +485,14 @@ class Node:
         """Return counts of what happened on this node, by name."""
         return {
             **self._host.stats(),
-            **self._host.lives.register.stats(),
+            **self._parts.registry.stats(),
             **self._router.stats(),
-            **self._peers.stats(),
-            **self._gateway.stats(),
-            **self._durability.stats(),
+            **self._parts.peers.stats(),
+            **self._parts.gateway.stats(),
+            **self._parts.store.stats(),
             **{f"membership_{name}": value for name, value in self._membership.stats().items()},
             "dead_letters": self.dead_letters.total,
-            "forwarded": self._arrivals.forwarded,
+            "forwarded": self._parts.arrivals.forwarded,
             "control_refused": self._control.refused,
             "loop_lag_s_max": self._watchdog.lag_max,
         }
@@ -622,28 +507,6 @@ class Node:
 
     # ---- from the membership ----------------------------------------------------------------------
 
-    def _from_thread(self, function: Any, *args: Any) -> None:
-        with contextlib.suppress(RuntimeError):  # the application's loop has ended
-            self._loop.call_soon_threadsafe(function, *args)
-
-    def _install(self, view: View) -> None:
-        if self._state == "stopped":
-            return
-        try:
-            me = view.member(self.id)  # the membership's own thread may be a run further by now
-            assert me is not None, "a node is told of views that it is in"
-            self._peers.incarnation, self._peers.address = me.incarnation, me.address
-            self._tenancy.shares = self._membership.shares
-            self._host.install(view)
-            self._peers.install(view)
-            self._host.watches.view_changed(view)
-            self._host.watched.view_changed(view)
-            self._host.wills.view_changed(view)
-        except Exception as error:  # a view that is half installed is worse than no node
-            self._membership_failed(error)
-            return
-        self._changed.set()
-
     def _tell(self, event: Event) -> None:
         for queue in self._events:
             queue.put_nowait(event)
@@ -651,38 +514,16 @@ class Node:
         if isinstance(event, ViewChanged) and self._first_view is not None and not self._first_view.done():
             self._first_view.set_result(None)
 
-    def _lease_changed(self, is_serving: bool) -> None:
-        me = self._membership.me
-        self._tell(LeaseRegained(me) if is_serving else LeaseLost(me))
-
-    def _fence(self, me: Member) -> None:
-        """This run of the node is over: nothing that has acted in it acts, or has effects, from now on."""
-        if self._state == "stopped":
-            return
-        self._peers.incarnation, self._peers.address = me.incarnation, me.address
-        self._host.wills.fenced()
-        self._host.fence()
-        self._host.watches.fenced()
-        self._host.watched.fenced()
-        self._host.lives.register.fenced()
-        self._router.routes.fenced()
-        self._router.sink.give_up()
-        for link in [*self._peers.links.values(), *self._gateway.links]:
-            link.give_up()
-        self._vigil.fenced()
-        self._gate.passed()
-        self._vigil.leased()
-
     def _take(self, sock: socket.socket, channel: bytes) -> None:
         if channel == LINKS:
             # The others may have the view that lets this node in before it has.
-            self._peers.incarnation = self._peers.incarnation or self._membership.me.incarnation
-            self._host.background(self._peers.accept(sock))
+            self._parts.peers.incarnation = self._parts.peers.incarnation or self._membership.me.incarnation
+            self._host.background(self._parts.peers.accept(sock))
         elif channel == CONTROL:
             self._host.background(self._control.serve(sock))
         else:
             assert channel == CLIENTS, "the membership passes on no other"
-            self._host.background(self._gateway.accept(sock))
+            self._host.background(self._parts.gateway.accept(sock))
 
     def _membership_failed(self, error: BaseException) -> None:
         self._log.critical("the membership has failed, so this node stops", exc_info=error)
@@ -708,13 +549,13 @@ class Node:
             return
         self._state = "inherited"
         self._forget_definitions()
-        router, gate = self._router, self._gate
+        router, gate = self._router, self._parts.gate
         router.stopped = self._not_here
         router.routes.version += 1  # so that all refs ask whether it is
         gate.until = gate.until_monotonic = NEVER
-        self._vigil.forked(self._not_here)
+        self._parts.vigil.forked(self._not_here)
         peers = {split_address(member.address) for member in self._host.kinds.members.values()}
-        for link in self._peers.links.values():
+        for link in self._parts.peers.links.values():
             transport = None if link.connection is None else link.connection.transport
             if transport is not None and (name := transport.get_extra_info("peername")):
                 peers.add(name[:2])
@@ -735,7 +576,7 @@ class Node:
         """Use what the secret's file, or a certificate's, holds now; connections that are there stay."""
         while True:
             await asyncio.sleep(REFRESH)
-            self._peers.recheck()
+            self._parts.peers.recheck()
             try:
                 has_changed = self._trust.refresh()
             except Exception as error:  # whatever is in a file, the node goes on with what it has
@@ -743,26 +584,22 @@ class Node:
                 continue
             if has_changed:
                 self._membership.refresh()
-                self._gateway.trust_changed()
+                self._parts.gateway.trust_changed()
 
-    # ---- odds --------------------------------------------------------------------------------
+    # ---- hosted classes, and checks of the state --------------------------------------------
 
     def _hosted(self) -> frozenset[str]:
         return hosted(self._options.hosts, self._options.labels)
 
     def _class_defined(self) -> None:
         """A class was defined, maybe on another thread: tell the others soon."""
-        self._from_thread(lambda: self._loop.call_later(CLASSES_SETTLE, self._update_hosts))
+        self._cluster_events.from_thread(lambda: self._loop.call_later(CLASSES_SETTLE, self._update_hosts))
 
     def _update_hosts(self) -> None:
         names = self._hosted()
         if self._state == "running" and names != self._membership.me.hosts:
             self._membership.update(hosts=names)
-            self._durability.look(names)
-
-    def _names_store(self, store_id: str) -> None:
-        if store_id != self._membership.me.store:
-            self._membership.update(store=store_id)
+            self._parts.store.look(names)
 
     def _require_own(self, what: str) -> None:
         if self._state == "inherited":

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..links.route import Route
+    from ..routing.router import Router
     from .registry import Registry
 
 AGAIN = 0.005
@@ -35,9 +36,11 @@ Sought = tuple["Link | None", Envelope, int, "str | None"]
 class Locator:
     """Finds the actors of one node's messages."""
 
-    def __init__(self, host: Host, register: Registry) -> None:
+    def __init__(self, host: Host, router: Router, register: Registry) -> None:
         """Belong to one node."""
         self._host = host
+        self._router = router
+        self._routes = router.routes
         self._register = register
         self._sought: dict[tuple[str, Any], list[Sought]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
@@ -53,7 +56,7 @@ class Locator:
     def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
         """Hold a message until its actor is found."""
         if self._register.whereabouts.is_over(kind.name, key):
-            self._host.router.routes.arrivals.place(link, kind, key, envelope, hops, once)
+            self._routes.arrivals.place(link, kind, key, envelope, hops, once)
             return
         burden(envelope)
         waiting = self._sought.get((kind.name, key))
@@ -77,7 +80,7 @@ class Locator:
     def _send_on(
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None, to: str | None
     ) -> None:
-        arrivals, number = self._host.router.routes.arrivals, envelope[4]
+        arrivals, number = self._routes.arrivals, envelope[4]
         if link is not None and number and link.cancelled and arrivals.was_cancelled(link, number):
             link.grant(envelope[0], key, 1)
             return
@@ -88,7 +91,7 @@ class Locator:
         if link is not None:
             link.grant(envelope[0], key, 1)
         try:
-            self._host.router.routes.forward(kind, key, envelope, hops, once, to)
+            self._routes.forward(kind, key, envelope, hops, once, to)
         except CallError as error:
             arrivals.refuse(None, key, envelope, error)
 
@@ -98,11 +101,11 @@ class Locator:
     def nowhere(self) -> Link:
         """The link of routes to actors whose place is being asked for: it is never up."""
         if self._nowhere is None:
-            routes = self._host.router.routes
+            routes = self._routes
             self._nowhere = Link(
                 NO_NODE,
                 self._host.node_id,
-                self._host.router,
+                self._router,
                 routes.arrivals,
                 self._host.codec,
                 lambda link: None,
@@ -123,7 +126,7 @@ class Locator:
             self._host.background(self._look_up(route.kind, route.key))
 
     async def _look_up(self, kind: Kind, key: Any) -> None:
-        routes = self._host.router.routes
+        routes = self._routes
         try:
             host, _ = await self._register.find(kind.name, key)
         except CallError as error:

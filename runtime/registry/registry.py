@@ -18,9 +18,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import (
     MAYBE_EXECUTED,
@@ -64,7 +64,6 @@ from .rows import Notes, Row, RowId, notes_from_wire, partition_of_path, row_fro
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
-    from ..supervision.spawning import Spawner
 
 PATIENCE = 10.0
 """Seconds that a question waits at a keeper before it is asked again."""
@@ -98,12 +97,24 @@ class HasEnded(Unreachable):
     """A spawned actor has no row any more: its keepers know it as ended."""
 
 
+class Starter(Protocol):
+    """Starts and stops spawned actors on this node, as the registry orders."""
+
+    async def begin(self, row: Row, kin: Sequence[Row], *, is_held: bool) -> None:
+        """Make the cell of a spawned actor, as the leader of its row says."""
+        ...
+
+    async def stop(self, ref: Any, *how: Any) -> None:
+        """Stop an actor for good, and return when it has ended; a keyed one is deactivated."""
+        ...
+
+
 class Registry:
     """One node's part in the register of spawned actors."""
 
     def __init__(self, host: Host, system: NodeCalls) -> None:
-        """Belong to one node; the node sets `lives`."""
-        self.lives: Spawner
+        """Belong to one node; `starter` is set afterwards."""
+        self.starter: Starter
         self.whereabouts = Locations(host.node_id, host.kinds)
         self._host = host
         self._system = system
@@ -120,8 +131,6 @@ class Registry:
         self._pace = asyncio.Lock()
         self._started: tuple[float, int] = (0.0, 0)
         self._fetching: set[str] = set()
-        self.is_taking = True
-        """Whether actors may be started here; not on a node that leaves."""
         system.verbs["register"] = self._on_words
         system.verbs["claim"] = self._on_claim
         system.verbs["where"] = self._on_where
@@ -346,7 +355,7 @@ class Registry:
         """End an actor that nobody has a ref to: its spawner has given up."""
         ref = self._host.kinds.ref_by_name(row_id[0], (SPAWNED, row_id[1]), "")
         with contextlib.suppress(CallError):
-            await self.lives.stop(ref)
+            await self.starter.stop(ref)
 
     async def find(self, name: str, key: Any, *, or_end: bool = False) -> tuple[Identity | None, str | None]:
         """Return where a spawned actor is, as soon as it is somewhere; else None and why it has ended.
@@ -618,10 +627,12 @@ class Registry:
             if "@" in row.id[0] and not self._host.kinds.named(row.id[0]).is_here:
                 await self._fetch_class(row.id[0], sender)
             cells = self._host.kinds.named(row.id[0]).cells
-            why = None if self.is_taking or (SPAWNED, row.id[1]) in cells else LEAVES  # what is here says when it goes
+            why = (
+                None if not self._host.is_leaving or (SPAWNED, row.id[1]) in cells else LEAVES
+            )  # what is here says when it goes
             if why is None:
                 try:
-                    await self.lives.begin(row, families.get(row.id, []), is_held=row.id in down)
+                    await self.starter.begin(row, families.get(row.id, []), is_held=row.id in down)
                 except (RingcastError, CodecError) as error:
                     why = str(error)
             outcomes.append([*row.id, why])

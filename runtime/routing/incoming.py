@@ -19,11 +19,11 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed, Ringcas
 from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
-from ..activation.envelope import Envelope
+from ..activation.envelope import Envelope, ErrorSink
 from ..activation.mailbox import burden, lighten
 from ..activation.streams import StreamDeadline
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
-from ..links.sealed_calls import ErrorSink, SealedReplies, Seals, check_exposed, named_message
+from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
 from .forwarding import Onward
 
@@ -192,7 +192,7 @@ class Incoming:
     ) -> None:
         """Deliver a message to its cell here, or send it on."""
         if is_spawned(key) and key not in kind.cells:
-            self.host.lives.seeker.seek(link, kind, key, envelope, hops, once)
+            self.router.routes.locator.seek(link, kind, key, envelope, hops, once)
             return
         self.place(link, kind, key, envelope, hops, once, version)
 

@@ -33,11 +33,11 @@ from ...actors.messages import LONGEST, Message
 from ...actors.ref import ActorRef, display
 from ...actors.turn import CHAIN, DEADLINE, TRACE, ChainEntry, Turn, new_chain, running_turn
 from ..activation.cell import NOT_NOW, SUSPENDED
+from ..activation.context import open_transaction
 from ..activation.envelope import Envelope
 from ..activation.ownership import check_run
 from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, steers
-from ..durable.transaction import open_transaction
 from ..flow.in_flight import InFlight
 from ..links.calls import PLAIN, SCALARS, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
@@ -633,7 +633,7 @@ class Router:
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """See `Caller.watch`."""
-        return await self.host.watches.watch(ref, notice)
+        return await self.host.lifecycle.watch(ref, notice)
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..activation.lease import LeaseWatch
     from ..links.link import Link
     from .incoming import Incoming
+    from .locations import Locations
 
 IDLE = 30.0
 """Seconds after which a route that is not used is forgotten."""
@@ -47,6 +48,23 @@ class Linked(Protocol):
 
     def link(self, node_id: str) -> Link:
         """Return the link to a node."""
+        ...
+
+
+class Locator(Protocol):
+    """Asks the registry where spawned actors run."""
+
+    @property
+    def nowhere(self) -> Link:
+        """The link of routes to actors whose place is being asked for: it is never up."""
+        ...
+
+    def look_up(self, route: Route) -> None:
+        """Find out where a route leads; what waits in it is sent then."""
+        ...
+
+    def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
+        """Hold a message until its actor is found."""
         ...
 
 
@@ -65,6 +83,8 @@ class Routes:
         self.peers: Linked
         self.arrivals: Incoming
         self.sink: Sink
+        self.locations: Locations
+        self.locator: Locator
         self.version = 1
         """Grows with each view: a route of another version is stale."""
         self.view_number = 0
@@ -108,9 +128,9 @@ class Routes:
             return
         owner = self._end_of(route)
         if owner is None:
-            link: Link | None = self.host.lives.seeker.nowhere
+            link: Link | None = self.locator.nowhere
             if route.node is not None:
-                self.host.lives.seeker.look_up(route)
+                self.locator.look_up(route)
         else:
             link = None if owner == self._node_id else self.peers.link(owner)
         route.used = monotonic()
@@ -142,7 +162,7 @@ class Routes:
             return owner or kinds.owner(route.kind, route.key, None)
         if not self.has_register or not is_spawned(route.key):  # or it leads to a node itself
             return self.host.kinds.owner(route.kind, route.key, route.node)
-        return self.host.lives.register.whereabouts.of(route.kind.name, route.key, route.node)
+        return self.locations.of(route.kind.name, route.key, route.node)
 
     def found(self, type_name: str, key: Any) -> None:
         """It is known now where a spawned actor is, or it may be elsewhere: aim its routes anew."""
@@ -153,7 +173,7 @@ class Routes:
 
     def lost(self, type_name: str, key: Any) -> list[Route]:
         """Return the routes to a spawned actor that is nowhere."""
-        nowhere = self.host.lives.seeker.nowhere
+        nowhere = self.locator.nowhere
         return [route for route in self._spawned.get((type_name, key), ()) if route.link is nowhere]
 
     def end(self, route: Route, error: CallError) -> None:
@@ -604,7 +624,7 @@ class Routes:
             if call.route.node is not None and self.has_register:
                 member = self.host.kinds.members[node]
                 route = call.route
-                self.host.lives.register.whereabouts.learn(route.kind.name, route.key, member.identity)
+                self.locations.learn(route.kind.name, route.key, member.identity)
                 self.found(route.kind.name, route.key)
 
     def stop(self, why: str) -> None:

@@ -125,6 +125,14 @@ class SimulatedNode(Node):
                 observer.deactivated(sim.now, machine, run, cell)
             removed(cell, reason)
 
+        install = self._cluster_events._install
+
+        def on_view(view: View) -> None:
+            for observer in sim.observers:
+                observer.viewed(sim.now, machine, run, view, self.id)
+            install(view)
+
+        self._cluster_events._install = on_view  # type: ignore[method-assign]
         host.started = on_started  # type: ignore[method-assign]
         host._remove = on_removed  # type: ignore[method-assign]
 
@@ -134,11 +142,6 @@ class SimulatedNode(Node):
         if forget is not None:
             with contextlib.suppress(ValueError):  # it has left, or was leaving
                 forget()
-
-    def _install(self, view: View) -> None:
-        for observer in self.sim.observers:
-            observer.viewed(self.sim.now, self.process.machine.name, self.process.run, view, self.id)
-        super()._install(view)
 
 
 class Simulation:
@@ -505,7 +508,7 @@ class Simulation:
         node = self._nodes.get(name)
         if node is None:
             return 0.0
-        return max(0.0, node._gate.until - self.machine(name).clock.at(self.now))
+        return max(0.0, node._parts.gate.until - self.machine(name).clock.at(self.now))
 
     def serves(self) -> str:
         """Return what keeps the nodes that run from being one cluster that serves everything; empty if nothing."""

@@ -12,20 +12,22 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.ref import ActorRef
 from ..activation.ownership import FENCED
-from .spawn_state import SpawnState
+from .spawn_state import life_of, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
+    from .lifecycle import Lifecycle
 
 
 class ChildSide:
     """Starts, holds and ends the spawned actors of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, patience: float) -> None:
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle, patience: float) -> None:
         """Take orders; a turn that runs for longer than `patience` seconds when its actor is to stop is cancelled."""
         self._host = host
+        self._lifecycle = lifecycle
         self._patience = patience
         system.verbs["start"] = self._on_start
         system.verbs["halt"] = self._on_halt
@@ -38,7 +40,7 @@ class ChildSide:
     ) -> bool | None:
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.life is not None:
-            self._host.lives.supervision.adopt(cell)  # who gives orders has it as its child
+            self._lifecycle.supervisors.adopt(cell)  # who gives orders has it as its child
         return self.revive(name, key, delay, cause, restarts, is_failing) or None
 
     def revive(
@@ -48,7 +50,7 @@ class ChildSide:
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.life is None or cell.is_going:
             return False
-        life = cell.life
+        life = life_of(cell)
         if cause is not None:
             life.restarts += 1
             self._host.restarts += 1
@@ -64,7 +66,7 @@ class ChildSide:
             )
         life.is_failing = is_failing
         if cell.actor is not None and cell.retiring is None and not life.is_down:
-            self._host.lives.supervision.started(cell)  # the register has started it already
+            self._lifecycle.supervisors.started(cell)  # the register has started it already
             return True
         cell.revive_at(monotonic() + delay)
         return True
@@ -97,7 +99,7 @@ class ChildSide:
             await self._host.next_retired()
         if cell is None or cells.get(key) is not cell or cell.is_going:
             return None
-        self._host.lives.supervision.adopt(cell)
+        self._lifecycle.supervisors.adopt(cell)
         life = life_of(cell)
         if not life.is_down or cell.actor is not None:
             return "up"
@@ -114,7 +116,7 @@ class ChildSide:
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.life is not None:
             cell.life.is_over = True
-            cell.retire("ended" if cell.life.why == "ended" else "failed")
+            cell.retire("ended" if life_of(cell).why == "ended" else "failed")
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
         """End an actor for good, and return when it has ended; a keyed one is deactivated. None if it is not here."""
@@ -127,7 +129,7 @@ class ChildSide:
             self._be_patient_with(cell)
         while kind.cells.get(key) is cell:
             await self._host.next_retired()
-        await self._host.lives.reported(name, key)
+        await self._lifecycle.spawner.reported(name, key)
         goes_on = cell.life is not None and cell.life.outlives_its_node and cell.retiring in ("leaving", FENCED)
         return None if goes_on and reason != "leaving" else True  # then it is to be stopped where it is now
 
@@ -151,13 +153,7 @@ class ChildSide:
 
 def supervisor_of(cell: Cell) -> str | None:
     """Return the name of who supervises an actor; None for a keyed one, which has nobody."""
-    life = cell.life
+    life = spawn_state_of(cell)
     if life is None:
         return None
     return "root" if life.parent is None or life.is_orphan else repr(life.parent)[5:-1]
-
-
-def life_of(cell: Cell) -> SpawnState:
-    """Return the life of a spawned actor."""
-    assert cell.life is not None, "a keyed actor has no supervisor"
-    return cell.life

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
 from ...actors.supervision import TEMPORARY, Restart
 from ..registry.rows import Notes, Row
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from .children import Children
 
 WATCHING_MAX = 1000
 """Watches that an actor takes along to another node; a row is not to grow without bound."""
@@ -72,3 +76,19 @@ class SpawnState:
     def notes(self, notes: Notes) -> None:
         self.removed = set(notes.removed) or None
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
+
+
+def life_of(cell: Cell) -> SpawnState:
+    """Return the life of a spawned actor."""
+    assert isinstance(cell.life, SpawnState), "a keyed actor has no supervisor"
+    return cell.life
+
+
+def spawn_state_of(cell: Cell | None) -> SpawnState | None:
+    """Return the state of a spawned actor; None for a keyed actor, or without a cell."""
+    return None if cell is None else cast("SpawnState | None", cell.life)
+
+
+def children_of(cell: Cell | None) -> Children | None:
+    """Return the children of an actor; None if it has none, or without a cell."""
+    return None if cell is None else cast("Children | None", cell.children)

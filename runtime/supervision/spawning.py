@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
@@ -26,19 +25,16 @@ from ...actors.actor import actor_type
 from ...actors.placement import Local, Placement, check_on
 from ...actors.props import Props, props
 from ...actors.ref import SPAWNED, ActorRef, child_name, display, is_spawned, ref_class, require_ref, spawned_path
-from ...actors.supervision import PERMANENT, Restart, Strategy
+from ...actors.supervision import PERMANENT, Restart
 from ...actors.supervisor import ChildSpec, Supervisor, specs_of
 from ...discovery.member import Identity
 from ..activation.cell import Cell
+from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
-from ..durable.transaction import open_transaction
-from ..registry.locator import Locator
-from ..registry.registry import Registry, placement_to_wire
+from ..registry.registry import placement_to_wire
 from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
-from .row_notes import RowNotes
-from .spawn_state import SpawnState
-from .supervisor_side import SupervisorSide
+from .spawn_state import SpawnState, life_of, spawn_state_of
 
 AGAIN = 0.02
 """Seconds until a name is claimed again whose last bearer has just ended."""
@@ -52,29 +48,20 @@ REPORT = 5.0
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
+    from ..routing.router import Router
+    from .lifecycle import Lifecycle
 
 
 class Spawner:
     """Starts and ends the spawned actors of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, root: Strategy, seed: int, patience: float) -> None:
-        """Belong to one node.
-
-        Args:
-            host: Has the activations.
-            system: Reaches other nodes.
-            root: How the cluster's root treats its children.
-            seed: Of the jitter of restarts.
-            patience: See `SupervisorSide`.
-        """
+    def __init__(self, host: Host, router: Router, system: NodeCalls, lifecycle: Lifecycle) -> None:
+        """Register the requests that other nodes may send about spawned actors."""
         self._host = host
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
+        self._router = router
         self._system = system
-        self.rng = random.Random(seed)
-        self.supervision = SupervisorSide(host, system, root, self.rng, patience)
-        self.register = Registry(host, system)
-        self.register.lives = self
-        self.notes = RowNotes(host, self.register)
-        self.seeker = Locator(host, self.register)
         self._at_hand: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
         self._ended: dict[RowId, str] = {}
         """Actors that have ended here, and whose keepers do not know it yet: which call of `spawn` had made them."""
@@ -135,13 +122,13 @@ class Spawner:
             self._gone(ref, new_parent)
             raise
         if where is None and parent is not None:
-            self.supervision.away(parent, ref)
+            self._lifecycle.supervisors.away(parent, ref)
         if parent is not None and parent.life is not None:
-            await self.notes.write(parent.life)  # it may be left out no more
+            await self._lifecycle.notes.write(life_of(parent))  # it may be left out no more
         kind, key = self._host.kinds.named(ref._type_name), ref._key
         if where is not None and not is_new and parent is not None and await self._is_up(where, kind, key):
-            family = self.supervision.family_of(parent)
-            self.supervision.carry_out(parent, family, family.up(ref, monotonic()))
+            family = self._lifecycle.supervisors.family_of(parent)
+            self._lifecycle.supervisors.carry_out(parent, family, family.up(ref, monotonic()))
         return self._ref(kind, key, where or self._host.node_id)
 
     async def _begin_kept(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
@@ -154,8 +141,8 @@ class Spawner:
     def _gone(self, ref: ActorRef, parent: Cell | None) -> None:
         """Forget a child that was not started."""
         if parent is not None:
-            family = self.supervision.family_of(parent)
-            self.supervision.carry_out(parent, family, family.gone(ref))
+            family = self._lifecycle.supervisors.family_of(parent)
+            self._lifecycle.supervisors.carry_out(parent, family, family.gone(ref))
 
     async def supervise(self, cls: type[Any], name: str) -> ActorRef:
         """Start a supervisor once for the cluster; see `Node.supervise`."""
@@ -167,19 +154,19 @@ class Spawner:
 
     async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
         """Have the children that a supervisor declares, those that were kept and new ones, started in order."""
-        family = self.supervision.family_of(parent)
+        family = self._lifecycle.supervisors.family_of(parent)
         specs = specs_of(supervisor)
         kept = {cast("ActorRef", child): cast("ActorRef", child) for child in family}
         declared: list[tuple[ActorRef, Restart]] = []
-        life = parent.life
+        life = spawn_state_of(parent)
         if life is not None:
             life.declared, life.is_declaring = frozenset(spec.name for spec in specs), True
         try:
             for spec in specs:
                 if life is None or spec.name not in (life.removed or ()):
                     declared.append((await self._declared(parent, spec, kept), spec.restart))
-            await self.supervision.take_over(parent, family)
-            self.supervision.carry_out(parent, family, family.declare(declared, monotonic()))
+            await self._lifecycle.supervisors.take_over(parent, family)
+            self._lifecycle.supervisors.carry_out(parent, family, family.declare(declared, monotonic()))
         finally:
             if life is not None:
                 life.is_declaring = False
@@ -196,7 +183,7 @@ class Spawner:
             self._take(parent, ref, spec.restart, is_up=where is not None and await self._is_up(where, kind, key))
         if where is None:
             self._take(parent, ref, spec.restart, is_up=False)
-            self.supervision.away(parent, ref)
+            self._lifecycle.supervisors.away(parent, ref)
         return self._ref(kind, key, where or self._host.node_id)
 
     async def _renew(self, ref: ActorRef, spec: ChildSpec) -> bool:
@@ -241,7 +228,7 @@ class Spawner:
             except CodecError:
                 raise self._cannot_travel(props) from None
         parent_ref = None if parent is None else parent.me
-        me = self.register.me
+        me = self._registry.me
         assert me is not None, "who runs has a view that holds it"
         if is_local and not is_named:
             self._start(kind, ref._key, SpawnState(args, kwargs, restart, parent_ref, is_down=is_held))
@@ -281,7 +268,7 @@ class Spawner:
                 self._claims[limit] = None
                 if self._is_last():
                     limit.reschedule(self._host.loop.time())
-                return await self.register.claim(row, is_held=is_held)
+                return await self._registry.claim(row, is_held=is_held)
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -324,7 +311,7 @@ class Spawner:
         """Note a child with its parent."""
         if parent is None:
             return
-        family = self.supervision.family_of(parent)
+        family = self._lifecycle.supervisors.family_of(parent)
         if family.is_closing:
             raise ActorStopped(
                 f"{parent.name} is about to end, and starts no more children",
@@ -332,12 +319,12 @@ class Spawner:
                 actor=parent.name,
                 node=self._host.node_id,
             )
-        if parent.life is not None and parent.life.removed:
-            parent.life.removed.discard(child_name(parent.me, ref))
+        if parent.life is not None and (removed := life_of(parent).removed):
+            removed.discard(child_name(parent.me, ref))
         family.add(ref, restart, is_up=is_up, is_named=is_named)
 
     def _ref(self, kind: Kind, key: Any, node: str) -> ActorRef:
-        return ref_class(kind.actor)(self._host.router, kind.name, key, node)
+        return ref_class(kind.actor)(self._router, kind.name, key, node)
 
     async def stop(self, ref: Any, *how: Any) -> None:
         """Stop an actor for good, and return when it has ended; a keyed one is deactivated.
@@ -351,10 +338,10 @@ class Spawner:
             where = self._host.kinds.owner(self._host.kinds.named(name), key, None)
             await self._system.call(where, "stop", name, key)
             return
-        where, last = self.register.whereabouts.of(name, key, hint), None
+        where, last = self._registry.whereabouts.of(name, key, hint), None
         while True:
             if where is None or where == last:
-                host, _ = await self.register.find(name, key, or_end=True)
+                host, _ = await self._registry.find(name, key, or_end=True)
                 if host is None:
                     return
                 if host[0] == last:  # it has just gone from there, and its keeper does not know it yet
@@ -376,11 +363,11 @@ class Spawner:
         Raises:
             Unreachable: If it is nowhere.
         """
-        return await self.register.locate(ref, afresh=afresh)
+        return await self._registry.locate(ref, afresh=afresh)
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
         """Whether a spawned actor is on a member, as far as this node knows."""
-        return self.register.whereabouts.of(ref._type_name, ref._key, ref._node or "") is not None
+        return self._registry.whereabouts.of(ref._type_name, ref._key, ref._node or "") is not None
 
     # ---- where the actor lives ---------------------------------------------------------------------
 
@@ -394,12 +381,12 @@ class Spawner:
         kinds, key = self._host.kinds, (SPAWNED, row.id[1])
         kind = kinds.named(row.id[0])
         while (cell := kind.cells.get(key)) is not None and (
-            cell.life is None or cell.life.row is None or (cell.is_going and cell.life.row.claim != row.claim)
+            cell.life is None or (held := life_of(cell).row) is None or (cell.is_going and held.claim != row.claim)
         ):
             await self._host.next_retired()  # the name is free once its last bearer has gone
         if cell is not None:
             assert cell.life is not None, "a spawned actor has a life"
-            cell.life.row = row
+            life_of(cell).row = row
             return
         if self._ended.get(row.id) == row.claim:
             return  # its keepers will know in a moment
@@ -410,20 +397,20 @@ class Spawner:
         life = SpawnState(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
         life.notes = row.notes
         cell = self._start(kind, key, life)
-        self._host.watches.resume(cell)
+        self._lifecycle.watchers.resume(cell)
         for child in kin:
             if child.host is not None:
-                self.register.whereabouts.learn(child.id[0], (SPAWNED, child.id[1]), child.host)
+                self._registry.whereabouts.learn(child.id[0], (SPAWNED, child.id[1]), child.host)
         children = [(kinds.ref_by_name(c.id[0], (SPAWNED, c.id[1]), self._host.node_id), c.restart) for c in kin]
         if children:
-            self.supervision.take_kin(cell, children)
+            self._lifecycle.supervisors.take_kin(cell, children)
 
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
         """Take new arguments for an actor that a supervisor has kept, and starts again."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.is_going or cell.life is None:
             return False
-        if cell.life.is_down:
+        if life_of(cell).is_down:
             cell.life.args, cell.life.kwargs = tuple(args), kwargs
         return True
 
@@ -431,35 +418,35 @@ class Spawner:
 
     def released(self, cell: Cell, reason: str) -> None:
         """The cell of a spawned actor is gone: it has ended for good, or goes on elsewhere."""
-        life, name, key = cell.life, cell.kind.name, cell.key
+        life, name, key = spawn_state_of(cell), cell.kind.name, cell.key
         assert life is not None, "a keyed actor has no life of its own"
-        me = self.register.me
-        self._host.router.routes.found(name, key)
+        me = self._registry.me
+        self._router.routes.found(name, key)
         if life.outlives_its_node and (reason == FENCED or (reason == "leaving" and self.has_heirs())):
             if reason == "leaving" and me is not None:
                 assert life.row is not None, "who outlives its node has a row"
                 self._report(life.row, self._release(life.row, me))
-            self.supervision.gone_on(cell)
-            self._host.watched.moved(name, key)
+            self._lifecycle.supervisors.gone_on(cell)
+            self._lifecycle.watched.moved(name, key)
             return
         if life.row is None:
-            self.register.whereabouts.end(name, key)
-        told = self.supervision.released(cell, reason)
-        self._host.watched.ended(name, key, reason)
+            self._registry.whereabouts.end(name, key)
+        told = self._lifecycle.supervisors.released(cell, reason)
+        self._lifecycle.watched.ended(name, key, reason)
         if life.row is not None and reason != FENCED and me is not None:
             self._ended[life.row.id] = life.row.claim
             self._report(life.row, self._end(life.row, me, reason, told))
 
     async def _end(self, row: Row, me: Identity, reason: str, told: asyncio.Task[None] | None) -> None:
-        await self.register.ended(row.id, me, reason)
+        await self._registry.ended(row.id, me, reason)
         if self._ended.get(row.id) == row.claim:
             del self._ended[row.id]
         if told is not None:
             await asyncio.wait([told])
 
     async def _release(self, row: Row, me: Identity) -> None:
-        await self.notes.settled(row.id)
-        await self.register.released(row.id, me)
+        await self._lifecycle.notes.settled(row.id)
+        await self._registry.released(row.id, me)
 
     def _report(self, row: Row, report: Coroutine[Any, Any, None]) -> None:
         task = self._reports[row.id] = self._host.background(report)
@@ -483,7 +470,7 @@ class Spawner:
             return
         if self._reports:
             await asyncio.wait(list(self._reports.values()), timeout=seconds)
-        while not (self.register.is_clear and self.seeker.is_clear) and monotonic() < end:
+        while not (self._registry.is_clear and self._lifecycle.locator.is_clear) and monotonic() < end:
             await self._host.wait_for_view(AGAIN)
 
     def has_heirs(self) -> bool:
@@ -502,7 +489,7 @@ class Spawner:
         cell = self._host.make_cell(kind, key)
         cell.life = life
         if life.parent is None:
-            self.supervision.root.add(cell.me, life.restart)
+            self._lifecycle.supervisors.root.add(cell.me, life.restart)
         cell.revive_at(math.inf if life.is_down else monotonic())
         return cell
 
@@ -511,7 +498,7 @@ class Spawner:
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.is_going:
             return None
-        return self.supervision.adopt(cell)
+        return self._lifecycle.supervisors.adopt(cell)
 
     async def _on_load(self) -> int:
         return sum(len(kind.cells) for kind in self._host.kinds.by_name.values())

@@ -31,14 +31,16 @@ from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import PASSING
-from .child_side import ChildSide, life_of
+from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
+from .spawn_state import children_of, life_of, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
+    from .lifecycle import Lifecycle
 
 SOON = 0.005
 """Seconds until an actor is looked for again that has just gone from where it was."""
@@ -56,25 +58,30 @@ class TooManyRestarts(Exception):
 class SupervisorSide:
     """Carries out, on one node, what the supervisors there decide."""
 
-    def __init__(self, host: Host, system: NodeCalls, root: Strategy, rng: random.Random, patience: float) -> None:
+    def __init__(
+        self, host: Host, system: NodeCalls, lifecycle: Lifecycle, root: Strategy, rng: random.Random, patience: float
+    ) -> None:
         """Belong to one node.
 
         Args:
             host: Has the activations.
             system: Reaches other nodes.
+            lifecycle: Holds the other parts of supervision.
             root: How the cluster's root treats its children.
             rng: Draws the jitter of restarts.
             patience: Seconds that a running turn, and `on_stop`, may take once an actor is to be stopped by
                 its supervisor, before it is cancelled.
         """
         self._host = host
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
         self._system = system
         self._rng = rng
         self.patience = patience
         self._root_strategy = root
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
-        self._orders = ChildSide(host, system, patience)
+        self._orders = ChildSide(host, system, lifecycle, patience)
         system.verbs["report"] = self._on_report
 
     # ---- at the child's node: what happens is reported -------------------------------------------
@@ -103,7 +110,7 @@ class SupervisorSide:
         if event != "halted":
             life.why = why
             self._report(cell, event)
-        elif life.parent is not None and not self._host.lives.is_elsewhere(life.parent):
+        elif life.parent is not None and not self._lifecycle.spawner.is_elsewhere(life.parent):
             self._report(cell, "known")  # who has halted it was lost, and may have no successor
 
     def gone_on(self, cell: Cell) -> None:
@@ -113,8 +120,8 @@ class SupervisorSide:
             self._hear(None, self.root, cell.me, "gone", "")
             return
         parent = self._host.kinds.named(life.parent._type_name).cells.get(life.parent._key)
-        if parent is not None and parent.children is not None:
-            if parent.children.stopping == cell.me:
+        if parent is not None and (family := children_of(parent)) is not None:
+            if family.stopping == cell.me:
                 return  # it is answered for
             self.away(parent, cell.me)
 
@@ -134,7 +141,7 @@ class SupervisorSide:
         above = self._host.kinds.named(life.parent._type_name).cells.get(life.parent._key)
         if event != "gone" or above is None or above.life is None:
             return None
-        return self._host.background(self._host.lives.notes.write(above.life))
+        return self._host.background(self._lifecycle.notes.write(life_of(above)))
 
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
         life = life_of(cell)
@@ -179,22 +186,22 @@ class SupervisorSide:
             return None  # it has gone on elsewhere
         where = self._host.kinds.members.get(child._node or "")
         if where is not None:  # else a view without its last place would have it taken for lost
-            self._host.lives.register.whereabouts.learn(child._type_name, child._key, where.identity)
+            self._registry.whereabouts.learn(child._type_name, child._key, where.identity)
         knows = self._hear_at(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
         cell = self._host.kinds.named(name).cells.get(key)
         if event == "gone" and cell is not None and cell.life is not None:
-            await self._host.lives.notes.write(cell.life)
+            await self._lifecycle.notes.write(life_of(cell))
         return knows
 
     def _hear_at(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
         """Take a report for a supervisor of this node; return False if it does not know the child."""
         cell = self._host.kinds.named(parent._type_name).cells.get(parent._key)
-        family = None if cell is None else cell.children
+        family = children_of(cell)
         if cell is None or family is None or child not in family:
             if cell is None or not cell.kind.supervises:
                 return event == "gone"
             # It holds children before it knows them all; then it sees for itself whether they are up.
-            is_declaring = cell.actor is None or (cell.life is not None and cell.life.is_declaring)
+            is_declaring = cell.actor is None or (cell.life is not None and life_of(cell).is_declaring)
             return is_declaring or event in ("gone", "known")
         self._hear(cell, family, child, event, reason)
         return True
@@ -264,7 +271,7 @@ class SupervisorSide:
     async def _halt(self, parent: Cell | None, family: Children, child: ActorRef, reason: str | None) -> None:
         """Stop a child, for good if there is a reason, and tell its family when that is done."""
         if reason is not None:
-            await self._host.lives.stop(child, reason, True)
+            await self._lifecycle.spawner.stop(child, reason, True)
             self._hear(parent, family, child, "gone", "")
             return
         # Who was lost meanwhile is started again elsewhere, and is not to be halted there.
@@ -280,7 +287,7 @@ class SupervisorSide:
         while True:
             is_again, last = bool(where), where
             try:
-                where = await self._host.lives.locate(ref, afresh=is_again)
+                where = await self._lifecycle.spawner.locate(ref, afresh=is_again)
             except CallError:
                 return None
             if is_void():
@@ -306,9 +313,9 @@ class SupervisorSide:
 
     def family_of(self, parent: Cell) -> Children:
         """Return the children of an actor of this node."""
-        if parent.children is None:
-            parent.children = self._new_family(parent, declares=parent.kind.supervises)
-        return parent.children
+        if (family := children_of(parent)) is None:
+            family = parent.children = self._new_family(parent, declares=parent.kind.supervises)
+        return family
 
     def _new_family(self, parent: Cell, *, declares: bool) -> Children:
         return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
@@ -325,7 +332,7 @@ class SupervisorSide:
 
     async def _learn(self, parent: Cell, family: Children, child: ActorRef) -> None:
         while family.is_started(child):  # else it was lost meanwhile, and comes up by itself
-            where = self._host.lives.register.whereabouts.of(child._type_name, child._key, child._node or "")
+            where = self._registry.whereabouts.of(child._type_name, child._key, child._node or "")
             try:
                 event = where and await self._system.call(where, "take_over", child._type_name, child._key)
             except CallError:
@@ -342,7 +349,7 @@ class SupervisorSide:
 
         The children of a `Supervisor` that may be started again are kept: they are down, and wait.
         """
-        family = parent.children
+        family = children_of(parent)
         if family is None:
             return
         is_kept = (
@@ -365,7 +372,7 @@ class SupervisorSide:
         """A supervisor is started again because its node was lost or has left: here are the children that it had."""
         family = parent.children = self._new_family(parent, declares=True)
         for child, restart in kin:
-            is_up = self._host.lives.is_elsewhere(child)
+            is_up = self._lifecycle.spawner.is_elsewhere(child)
             family.add(child, restart, is_up=is_up)
             if not is_up:
                 family.moved(child)
@@ -378,27 +385,26 @@ class SupervisorSide:
 
     def is_failing(self, cell: Cell, now: float) -> bool:
         """Whether an actor is past the root's intensity, and has not been up for long enough since."""
-        life = cell.life
+        life = spawn_state_of(cell)
         if life is None or not life.is_failing:
             return False
         return life.is_down or now - life.since < self._root_strategy.within
 
     def view_changed(self) -> None:
         """Say who was lost with its node, and see that nobody waits for orders from there."""
-        lost = self._host.lives.register.whereabouts.view_changed()
+        lost = self._registry.whereabouts.view_changed()
         for cell in self._host.cells():
             for child in cell.children or ():
                 ref = cast("ActorRef", child)
-                if (ref._type_name, ref._key) in lost or not self._host.lives.is_elsewhere(ref):
+                if (ref._type_name, ref._key) in lost or not self._lifecycle.spawner.is_elsewhere(ref):
                     self.away(cell, ref)
-            life = cell.life
+            life = spawn_state_of(cell)
             if life is not None and life.is_down and life.parent is not None and not life.is_orphan:
                 self._report(cell, "known")
 
     def away(self, parent: Cell, child: ActorRef) -> None:
         """A child was lost, or waits for a node that fits: it comes up by itself, or somebody ends it."""
-        if parent.children is not None and not self._is_here(child):
-            family = parent.children
+        if (family := children_of(parent)) is not None and not self._is_here(child):
             self.carry_out(parent, family, family.moved(child))
             self._host.background(self._ask_for(parent, family, child))
 
@@ -406,7 +412,7 @@ class SupervisorSide:
         """See whether a child is started again elsewhere; it reports from there."""
         host, reason = None, None
         with contextlib.suppress(CallError):
-            host, reason = await self._host.lives.register.find(child._type_name, child._key)
+            host, reason = await self._registry.find(child._type_name, child._key)
         if host is None:
             self._hear(parent, family, child, "gone", reason or "lost")
 
@@ -414,5 +420,5 @@ class SupervisorSide:
 def leave_out(parent: Cell, child: ActorRef) -> None:
     """Remember that a child was stopped for good, whatever `children` says at the next start."""
     name = child_name(parent.me, child)
-    if parent.life is not None and name in parent.life.declared:
-        parent.life.removed = (parent.life.removed or set()) | {name}
+    if parent.life is not None and name in life_of(parent).declared:
+        life_of(parent).removed = (life_of(parent).removed or set()) | {name}

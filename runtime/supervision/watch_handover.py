@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
+    from .lifecycle import Lifecycle
 
 WITNESSES = 2
 """Members that keep a will besides the node that has made it."""
@@ -89,9 +90,11 @@ def will_from_wire(parts: list[Any]) -> Will:
 class WatchHandover:
     """The wills that one node has made, and those that it keeps for others."""
 
-    def __init__(self, host: Host, system: NodeCalls) -> None:
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Belong to one node."""
         self._host = host
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
         self._system = system
         self._made: dict[WatchId, Will] = {}
         self._kept: dict[WatchId, Will] = {}
@@ -103,7 +106,7 @@ class WatchHandover:
 
     async def make(self, watcher: Target, target: Target, hint: str | None, host: Identity | None, since: int) -> None:
         """Return when the witnesses keep a will, in place of an earlier one for the same watch."""
-        me = self._host.lives.register.me
+        me = self._registry.me
         if me is None:
             return  # between two runs of this node
         made = self._with_witnesses(Will(watcher, target, hint, host, since, me))
@@ -116,7 +119,7 @@ class WatchHandover:
             return will
         partition = partition_of(key_hash(*will.watcher))
         members = self._host.kinds.members
-        keepers = (members.get(node) for node in self._host.lives.register.keepers(partition))
+        keepers = (members.get(node) for node in self._registry.keepers(partition))
         others = [member.identity for member in keepers if member is not None and member.identity != will.run]
         return replace(will, witnesses=tuple(others[:WITNESSES]))
 
@@ -168,7 +171,7 @@ class WatchHandover:
         """Have the watcher's owner keep the watch; if the watched actor has ended by then, it finds that."""
         kinds = self._host.kinds
         parts = *will.id, will.hint, None if will.host is None else [*will.host], will.since, None
-        me = self._host.lives.register.me
+        me = self._registry.me
         first = [witness for witness in will.witnesses if witness in runs]
         pause = first.index(me) * AGAIN if me in first else 0.0
         try:
@@ -176,7 +179,7 @@ class WatchHandover:
             while self._kept.get(will.id) == will:
                 owner = kinds.owner_or_none(kinds.named(will.watcher[0]), will.watcher[1])
                 try:
-                    if owner is not None and not await self._host.watches.may_watch(owner):
+                    if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
                         owner = self._host.node_id
                     if owner is not None and await self._system.call(owner, "rewatch", *parts):
                         break

@@ -18,6 +18,7 @@ from ...discovery.member import Identity, View
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
+    from .lifecycle import Lifecycle
 
 Target = tuple[str, Any]
 
@@ -28,9 +29,10 @@ ANSWERS_WITHIN = 2.0
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls) -> None:
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Belong to one node."""
         self._host = host
+        self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
         self._untold: dict[tuple[str, int], asyncio.Future[str]] = {}
@@ -41,7 +43,9 @@ class WatchedSide:
 
     async def _on_watch(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> str | None:
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
-            await self._host.lives.reported(name, key)  # it may go on elsewhere: its keeper says where from now on
+            await self._lifecycle.spawner.reported(
+                name, key
+            )  # it may go on elsewhere: its keeper says where from now on
             if key not in self._host.kinds.named(name).cells:
                 return "ended"
         # What code watches outlives the run of its node: it has the same number in the next one.

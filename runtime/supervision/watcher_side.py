@@ -31,11 +31,13 @@ from ...discovery.member import Identity, View
 from ..activation.envelope import Envelope
 from ..activation.ownership import FENCED
 from ..registry.registry import HasEnded
+from .spawn_state import life_of, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
+    from .lifecycle import Lifecycle
 
 AGAIN = 0.5
 """Seconds until a node is told again that did not answer."""
@@ -90,9 +92,11 @@ class Watch:
 class WatcherSide:
     """The watches of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls) -> None:
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Belong to one node."""
         self._host = host
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
         self._system = system
         self._numbers = itertools.count(1)
         self._watches: dict[int, Watch] = {}
@@ -116,15 +120,15 @@ class WatcherSide:
         number = self._by_watcher.get(watcher, {}).get((name, key))
         if number is None:
             await self._begin(self._add(Watch(target, watcher=watcher)))
-        life = cell.life
+        life = spawn_state_of(cell)
         if life is not None and (name, key) in self._by_watcher.get(watcher, {}):
             life.watching = {**(life.watching or {}), (name, key): hint}
-            await self._host.lives.notes.write(life)
+            await self._lifecycle.notes.write(life)
 
     def resume(self, cell: Cell) -> None:
         """A spawned actor is started again here: it watches whom it has watched."""
         assert cell.life is not None, "a keyed actor takes no notes"
-        for (name, key), hint in (cell.life.watching or {}).items():
+        for (name, key), hint in (life_of(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
             number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key)))
             self._seek(self._watches[number], number)
@@ -161,7 +165,7 @@ class WatcherSide:
         last, doubts = "", 0
         while number in self._watches and watch.reason is None:
             try:
-                where = await self._host.lives.locate(watch.ref, afresh=bool(last))
+                where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
             except HasEnded:
                 self._fire(number, "lost" if hint not in self._host.kinds.members else "ended")
                 return
@@ -178,7 +182,7 @@ class WatcherSide:
                 await self._host.wait_for_view(SOON * 2**doubts)
             member = self._host.kinds.members.get(where)
             watch.host = host = None if member is None else member.identity
-            me = self._host.lives.register.me
+            me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
             try:
                 reason = await self._system.call(where, "watch", name, key, self._host.node_id, number, run)
@@ -209,7 +213,7 @@ class WatcherSide:
 
     async def _make_will(self, number: int, watch: Watch) -> None:
         if watch.is_of_keyed and watch.watcher is not None and number in self._watches:
-            await self._host.wills.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
+            await self._lifecycle.handover.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
 
     def _seek(self, watch: Watch, number: int) -> asyncio.Task[None]:
         """Look for the node that is to tell, for as long as it takes."""
@@ -244,7 +248,7 @@ class WatcherSide:
             del mine[watch.target]
             if not mine:
                 del self._by_watcher[watch.watcher]
-            self._host.wills.withdraw(watch.watcher, watch.target)
+            self._lifecycle.handover.withdraw(watch.watcher, watch.target)
         return watch
 
     # ---- the notice ----------------------------------------------------------------------------------
@@ -285,9 +289,9 @@ class WatcherSide:
     def _finish(self, cell: Cell, watch: Watch) -> None:
         """The watcher is being told: nobody tells it again."""
         if cell.life is not None:
-            if cell.life.watching is not None:
-                cell.life.watching.pop(watch.target, None)
-                self._host.lives.notes.note(cell.life)
+            if (watching := life_of(cell).watching) is not None:
+                watching.pop(watch.target, None)
+                self._lifecycle.notes.note(life_of(cell))
             return
         assert watch.watcher is not None, "code is called at once"
         told = watch.watcher, watch.target
@@ -353,7 +357,7 @@ class WatcherSide:
         Raises:
             CallError: If it has not shown its certificate yet, and does not answer.
         """
-        return await self._host.lives.register.is_full(node)
+        return await self._registry.is_full(node)
 
     def _hand_over(self, number: int, watch: Watch) -> None:
         watch.is_handed = True
@@ -434,5 +438,5 @@ class WatcherSide:
     async def handed_over(self, seconds: float) -> None:
         """Wait until the watches of keyed actors are with others, for `seconds` at most: this node leaves."""
         end = monotonic() + seconds
-        while self._handing and self._host.lives.has_heirs() and (left := end - monotonic()) > 0:
+        while self._handing and self._lifecycle.spawner.has_heirs() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, AGAIN))

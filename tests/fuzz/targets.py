@@ -108,8 +108,8 @@ def hello(data: bytes) -> None:
     node = _node().node
     try:
         said = hello_of(data)
-        node._peers._check(said, None, None)
-        node._peers._check_meant(said)
+        node._parts.peers._check(said, None, None)
+        node._parts.peers._check_meant(said)
     except (ValueError, CodecError, HandshakeRefused):
         return
 
@@ -210,15 +210,14 @@ class Bench:
         self.faults: list[dict[str, Any]] = []
         loop.set_exception_handler(lambda _, context: self.faults.append(context))
         self.node = node = Node(cluster=CLUSTER, discovery=[], tls=False)
-        node._loop = node._host.loop = node._host.runners.loop = loop
-        node._router.loop = node._router.routes.loop = node._router.limits.loop = loop
+        node._parts.bind(loop)
         node._router.stopped = None
         members = (
             Member(node.id, "127.0.0.1:1", {}, 1, frozenset({ECHO}), False),
             Member(PEER, "127.0.0.1:2", {}, 2, frozenset(), False),
         )
-        node._host.install(View("fuzz", 1, members))
-        node._peers._stopped = True  # it dials nobody
+        node._parts.peers._stopped = True  # it dials nobody
+        node._cluster_events._follow(View("fuzz", 1, members))
 
     def hear(self, data: bytes) -> None:
         """Let the peer connect, say this, and hang up."""
@@ -229,10 +228,10 @@ class Bench:
 
     async def _hear(self, data: bytes) -> None:
         node = self.node
-        link = node._peers.link(PEER)
-        connection: Connection = node._peers._connection(_nothing, _nothing, node._peers._ended)
+        link = node._parts.peers.link(PEER)
+        connection: Connection = node._parts.peers._connection(_nothing, _nothing, node._parts.peers._ended)
         connection.connection_made(Wire())
-        link.up(connection, node._codec, 1 << 20)
+        link.up(connection, node._parts.codec, 1 << 20)
         connection.data_received(defined())
         assert link.is_up, link.trouble
         for start in range(0, len(data), 1000):

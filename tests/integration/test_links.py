@@ -60,19 +60,19 @@ async def test_a_dial_that_has_begun_is_void_by_what_is_told_from_then_on() -> N
     async with pair("numbered") as (one, two):
         ref = await there(two, one)
         assert await ref.say("hello") == "hello"
-        while one._peers._dials or two._peers._dials:  # noqa: ASYNC110 (nodes have things to say of their own)
+        while one._parts.peers._dials or two._parts.peers._dials:  # noqa: ASYNC110 (nodes have things to say of their own)
             await asyncio.sleep(0)
-        link = two._peers.links[one.id]
+        link = two._parts.peers.links[one.id]
         assert link.connection is not None
         link.down(link.connection, "it is to be dialled anew")
         asking = asyncio.ensure_future(ref.say("hello"))
-        while one.id not in two._peers._dials:  # noqa: ASYNC110
+        while one.id not in two._parts.peers._dials:  # noqa: ASYNC110
             await asyncio.sleep(0)
         await asyncio.sleep(0)  # the dial's own first step
-        assert not two._peers.links[one.id].is_up
-        told = two._peers._hello(one.id)["dials"]
+        assert not two._parts.peers.links[one.id].is_up
+        told = two._parts.peers._hello(one.id)["dials"]
         assert await asking == "hello"
-        assert one._peers.links[two.id].void_dials == told
+        assert one._parts.peers.links[two.id].void_dials == told
 
 
 async def test_a_connection_that_ended_is_dialled_again() -> None:
@@ -80,7 +80,7 @@ async def test_a_connection_that_ended_is_dialled_again() -> None:
         ref = await there(one, two)
         for what in ("a", "b", "c"):
             assert await ref.say(what) == what
-            connection = one._peers.links[two.id].connection
+            connection = one._parts.peers.links[two.id].connection
             assert connection is not None
             connection.abort("cut by the test")
 
@@ -89,7 +89,7 @@ async def test_a_cut_under_a_call_says_so_and_a_read_is_sent_again() -> None:
     async with pair("cut-under") as (one, two):
         ref = await there(one, two)
         await ref.say("hello")
-        connection = one._peers.links[two.id].connection
+        connection = one._parts.peers.links[two.id].connection
         assert connection is not None
         writing, reading = asyncio.ensure_future(ref.say("x")), asyncio.ensure_future(ref.read("y"))
         await asyncio.sleep(0)  # both are sent with their first step

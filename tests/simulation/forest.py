@@ -13,6 +13,7 @@ from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.registry.rows import RowId, Version, partition_of_path
 from ringcast.runtime.simulation import Simulation
 from ringcast.runtime.simulation.checks.checkers import Checker
+from ringcast.runtime.supervision.spawn_state import life_of
 
 
 class Leaf(Actor):
@@ -107,8 +108,8 @@ class Forest(Checker):
             if place.is_up and has_lease and left > 0 and self._sim.lineage_of(other) == view.lineage:
                 self._object(now, f"{cell.name} is made on {machine}, and {other} has it and a lease for {left:.3f} s")
         places[machine, run] = Place(me.identity, machine)
-        above = cell.life.parent
-        if above is None or not is_spawned(above._key) or cell.life.is_orphan:
+        above = life_of(cell).parent
+        if above is None or not is_spawned(above._key) or life_of(cell).is_orphan:
             return
         if len(places) == 1:
             return  # it is declared, and its supervisor may be lost before it has said that this one may start
@@ -165,10 +166,8 @@ class Forest(Checker):
         """See that all keepers of each row have it, in one version that is none from before; else return who not."""
         nodes: dict[str, Any] = {node.id: node for node in self._sim.nodes.values()}
         for row_id in self.promised:
-            keepers = next(iter(nodes.values()))._host.lives.register._keeper.copies.keepers(
-                partition_of_path(row_id[1])
-            )
-            rows = [nodes[keeper]._host.lives.register._keeper.copies.row(row_id) for keeper in keepers]
+            keepers = next(iter(nodes.values()))._parts.registry._keeper.copies.keepers(partition_of_path(row_id[1]))
+            rows = [nodes[keeper]._parts.registry._keeper.copies.row(row_id) for keeper in keepers]
             versions = {row.version for row in rows if row is not None}
             if None in rows or len(versions) != 1 or rows[0].ended is not None:
                 return f"{row_id} has copies {rows}"

@@ -91,7 +91,7 @@ async def test_a_newcomer_dials_the_members_one_after_the_other_and_none_of_them
         times = [at for at, _, _ in dials]
         assert min(later - at for at, later in pairwise(times)) > DIALS_EVERY / 2
         for number in range(3):
-            assert c.node(number).node._peers.is_up(newcomer)
+            assert c.node(number).node._parts.peers.is_up(newcomer)
 
 
 @simulated
@@ -109,5 +109,5 @@ async def test_a_member_that_cannot_be_dialled_by_a_newcomer_dials_it() -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Peers, "_attempt", fails)
             await c.start(1)
-            took = await c.until(lambda: c.node(0).node._peers.is_up(c.node(1).id), 5, "a connection")
+            took = await c.until(lambda: c.node(0).node._parts.peers.is_up(c.node(1).id), 5, "a connection")
         assert took < 2 * COURTESY

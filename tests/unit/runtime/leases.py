@@ -12,7 +12,7 @@ from ringcast.discovery.lease_gate import NEVER, Gate
 
 
 def _close(node: Node) -> None:
-    gate = node._gate
+    gate = node._parts.gate
     with gate._lock:
         gate._set(NEVER, 0.0)
         gate._granted = NEVER
@@ -21,7 +21,7 @@ def _close(node: Node) -> None:
 @contextmanager
 def no_lease(node: Node) -> Iterator[None]:
     """Leave the node without a lease, until the end of the block and the next renewal."""
-    gate = node._gate
+    gate = node._parts.gate
     grant = Gate.grant
     deaf = {id(gate)}
 

@@ -192,7 +192,7 @@ async def test_an_ask_does_not_overtake_what_waits_for_the_lease(here: Place, as
     await till.note("one")
     with no_lease(here.node):
         await tell(till.note, "two")
-        gate = here.node._gate
+        gate = here.node._parts.gate
         with gate._lock:
             gate._set(boot_time() + 5, boot_time())  # by the other thread: this one has not heard of it yet
         assert await getattr(till, ask.__name__)() == ["one", "two"]

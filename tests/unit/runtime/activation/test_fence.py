@@ -49,11 +49,11 @@ class Guest(Actor):
 
 def fence(node: Node) -> None:
     """End the run as the membership does: shut the gate, close the partitions, tell the loop."""
-    gate, me = node._gate, node._membership.me
+    gate, me = node._parts.gate, node._membership.me
     gate.shut()
     for share in node._membership.shares.values():
         share.open = share.opening = share.draining = 0
-    node._fence(replace(me, incarnation=me.incarnation))
+    node._cluster_events._fence(replace(me, incarnation=me.incarnation))
 
 
 async def test_running_calls_are_answered_and_old_turns_have_no_effects(place: Place) -> None:
@@ -93,7 +93,7 @@ async def test_spawned_actors_are_lost(here: Place) -> None:
 async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
     """A lease of the next run must not let out what a handler of the old one has said."""
     node = here.node
-    gate = node._gate
+    gate = node._parts.gate
     guest = node.ref(Guest, "g")
     running = submit(guest.block, "gate")
     await gates.entered("gate")
@@ -101,14 +101,14 @@ async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
     await eventually(lambda: gate._granted > 0)  # the membership has renewed the lease meanwhile
     assert not gate.is_open
     gates.let_go("gate")
-    await eventually(lambda: node._vigil.is_waiting)
+    await eventually(lambda: node._parts.vigil.is_waiting)
     assert not running.done()
-    node._fence(node._membership.me)
+    node._cluster_events._fence(node._membership.me)
     error = await raised(running)
     assert isinstance(error, Unreachable)
     assert error.certainty is MAYBE_EXECUTED
     assert gate.is_open
-    assert node._vigil.is_waiting is False
+    assert node._parts.vigil.is_waiting is False
 
 
 async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) -> None:
@@ -118,7 +118,7 @@ async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) 
     await gates.entered("gate")
     with no_lease(there.owner):
         gates.let_go("gate")
-        await eventually(lambda: there.owner._vigil.is_waiting)
+        await eventually(lambda: there.owner._parts.vigil.is_waiting)
         fence(there.owner)
         error = await raised(running)
         assert isinstance(error, Unreachable)

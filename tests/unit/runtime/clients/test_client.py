@@ -282,19 +282,19 @@ async def test_a_credentials_file_is_read_again(out: Outside, tmp_path: Path) ->
         assert await client.ref(Cart, "ann").add("tea") == 1
         _write(file, out.credential("renamed").render())
         before = client.node
-        [link] = out.gateway._gateway.links
+        [link] = out.gateway._parts.gateway.links
         waiting = submit(client.ref(Cart, "ann").wait, "gate")
         await gates.entered("gate")
         link.dismiss("a test wants it")
         bob = client.ref(Cart, "bob")
-        await eventually(lambda: {link.client.name for link in out.gateway._gateway.links} == {"web", "renamed"})
+        await eventually(lambda: {link.client.name for link in out.gateway._parts.gateway.links} == {"web", "renamed"})
         caller = await bob.caller()
         assert caller is not None
         assert caller.name == "renamed"
         assert client.node == before
         gates.let_go("gate")
         assert await waiting == "gate"  # the old connection stays until its answers are there
-        await eventually(lambda: {link.client.name for link in out.gateway._gateway.links} == {"renamed"})
+        await eventually(lambda: {link.client.name for link in out.gateway._parts.gateway.links} == {"renamed"})
 
 
 def _write(file: Path, text: str) -> None:

@@ -23,7 +23,7 @@ def named(client: Client, key: Any, node: str | None = None) -> Any:
 
 
 def links(out: Outside) -> list[Any]:
-    return [link.connection for node in (out.gateway, out.owner) for link in node._peers.links.values()]
+    return [link.connection for node in (out.gateway, out.owner) for link in node._parts.peers.links.values()]
 
 
 @pytest.mark.parametrize("key", [(SPAWNED,), (SPAWNED, 1), (SPAWNED, SPAWNED, (SPAWNED,)), (SPAWNED, b"/w")])
@@ -59,9 +59,9 @@ async def test_credit_for_a_spawned_actor_comes_back_to_a_client(tmp_path: Path)
 async def test_a_name_that_is_too_long_ends_the_clients_connection_and_no_other(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         await client.ref(Cart, "ann").add("tea")
-        before, (own,) = links(out), out.gateway._gateway.links
+        before, (own,) = links(out), out.gateway._parts.gateway.links
         client._uplink.gateway.send_frame([wire.CALL, 99, CART, "m" * (NAME_MAX + 1), "ann", None, 1000, b"", None])
-        await eventually(lambda: own not in out.gateway._gateway.links)
+        await eventually(lambda: own not in out.gateway._parts.gateway.links)
         assert links(out) == before
 
 

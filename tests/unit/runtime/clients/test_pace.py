@@ -174,7 +174,7 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
         out.client(credential=out.credential("other")) as other,
     ):
         waiting = [submit(heavy.ref(Cart, "ann").add, [()] * 700) for _ in range(60)]
-        [link] = [link for link in out.gateway._gateway.links if link.client.name == "web"]
+        [link] = [link for link in out.gateway._parts.gateway.links if link.client.name == "web"]
         await eventually(lambda: link.ration.wait(time.monotonic()) > 1.0)
         async with out.client() as again:  # is let in, and waits, too
             behind = submit(again.ref(Cart, "bob").lines)
@@ -194,7 +194,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path)
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
         clients = [out.client() for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
-        [budget] = out.gateway._gateway._budgets.values()
+        [budget] = out.gateway._parts.gateway._budgets.values()
         assert len(budget.links) == count
         now = time.monotonic()
         assert budget.ration.wait(now) < 0  # their handshakes together took much longer than may be at once
@@ -206,7 +206,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path)
 
 async def test_a_client_is_not_forgiven_for_hanging_up(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False, config=NodeConfig(client_share=0.0001)) as out:
-        gateway = out.gateway._gateway
+        gateway = out.gateway._parts.gateway
         async with out.client():
             [link] = gateway.links
             link.ration.spend(AT_ONCE / 2, time.monotonic())  # and a greeting may be a long step, too
@@ -219,7 +219,7 @@ async def test_a_client_is_not_forgiven_for_hanging_up(tmp_path: Path) -> None:
 async def test_what_members_decode_for_a_client_is_counted(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         assert await client.ref(Cart, "ann").add([1] * 7000) == 1
-        [link] = out.gateway._gateway.links
+        [link] = out.gateway._parts.gateway.links
         assert not link.ration.is_full(time.monotonic())
 
 
@@ -261,13 +261,13 @@ async def test_a_large_message_behind_many_frames_is_whole(tmp_path: Path) -> No
                 answered += [frame[1] for frame in unpacker if isinstance(frame, list) and frame[0] == wire.REPLY]
         assert answered[-1] == 1000
         writer.transport.abort()
-        await eventually(lambda: not out.gateway._gateway.links)
+        await eventually(lambda: not out.gateway._parts.gateway.links)
 
 
 @pytest.mark.parametrize("more", [0, 1])
 async def test_batches_of_clients_have_so_many_frames_and_not_more(more: int, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
-        [link] = out.gateway._gateway.links
+        [link] = out.gateway._parts.gateway.links
         connection = link.connection
         assert connection is not None
         connection.data_received(packed(*([[wire.CANCEL, 1, True]] * (wire.BATCH_FRAMES + more))))
@@ -280,7 +280,7 @@ async def test_batches_of_clients_have_so_many_frames_and_not_more(more: int, tm
 
 async def test_many_frames_leave_in_batches_that_are_taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
-        [link] = out.gateway._gateway.links
+        [link] = out.gateway._parts.gateway.links
         connection, written = link.connection, list[bytes]()
         assert connection is not None
         monkeypatch.setattr(connection, "transport", Sink(written.append))

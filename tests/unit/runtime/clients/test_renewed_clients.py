@@ -22,7 +22,7 @@ SOON = 0.2
 def link_of(out: Outside, client: Client) -> ClientLink:
     """Return the gateway's side of the only connection."""
     assert client.node == out.gateway.id
-    [link] = out.gateway._gateway.links
+    [link] = out.gateway._parts.gateway.links
     return link
 
 
@@ -38,7 +38,7 @@ async def test_what_is_under_way_outlives_the_certificate_that_it_began_with(tmp
             old = link_of(out, client)
             write_private(file, out.credential().render())
             old.dismiss("its credential has ended", SOON)
-            await eventually(lambda: len(out.gateway._gateway.links) == 2)
+            await eventually(lambda: len(out.gateway._parts.gateway.links) == 2)
             assert await client.ref(Cart, 3).add("tea") == 1
             assert old._end is not None
             assert old._end.when() > asyncio.get_running_loop().time() + 500, "it is not closed soon any more"

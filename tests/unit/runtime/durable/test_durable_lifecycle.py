@@ -189,7 +189,7 @@ def test_beyond_the_loopback_there_is_no_default() -> None:
 
 async def test_a_durable_actor_without_a_store_says_what_to_do(store: MemoryStore) -> None:
     async with books(LOCAL, store) as place:
-        durability = place.node._host.durability
+        durability = place.node._parts.store
         durability._made, durability.store_id = None, None
         durability._make = store_option(None, "x", False, {})  # type: ignore[assignment]
         with pytest.raises(ConfigError, match="Node\\(store=…\\)"):
@@ -319,7 +319,7 @@ async def test_a_keyed_call_is_sent_again_when_its_link_is_lost() -> None:
         await store.writing.wait()
         plain = asyncio.ensure_future(book.add(10))
         await _waiting(place)
-        link = place.node._peers.link(place.owner.id)
+        link = place.node._parts.peers.link(place.owner.id)
         assert link.connection is not None
         link.connection.abort("cut by the test")
         with pytest.raises(Exception, match="connection to node") as caught:

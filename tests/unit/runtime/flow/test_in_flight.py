@@ -50,7 +50,7 @@ def account_of(place: Place) -> Account:
 
 
 def link_of(node: Node, peer: Node) -> Link:
-    return node._peers.link(peer.id)
+    return node._parts.peers.link(peer.id)
 
 
 # ---- the counting itself -----------------------------------------------------------------------------

@@ -21,7 +21,7 @@ class Chatty(Actor):
 
 async def test_neither_an_item_nor_an_error_ends_the_connection() -> None:
     async with a_place(REMOTE, max_message_bytes=100_000) as place:
-        chatty, link = place.node.ref(Chatty, "c"), place.node._peers.link(place.owner.id)
+        chatty, link = place.node.ref(Chatty, "c"), place.node._parts.peers.link(place.owner.id)
         with pytest.raises(CallError, match="cannot travel"):
             await chatty.fail()
         connection = link.connection

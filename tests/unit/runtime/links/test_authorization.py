@@ -183,7 +183,7 @@ class _OnlyPickled:
 async def test_a_limited_node_answers_no_calls_but_those_made_to_it(out: Outside, tmp_path: Path) -> None:
     async with limited(out, tmp_path, "Cart.*") as edge, out.client() as client:
         assert await edge.ref(Cart, "ann").add("tea") == 1
-        link = edge._peers.links[out.gateway.id]
+        link = edge._parts.peers.links[out.gateway.id]
         waiting = submit(client.ref(Cart, "bob").wait, "gate")
         await gates.entered("gate")
         [number] = [number for number, call in out.gateway._router.calls.items() if call.route.key == "bob"]
@@ -205,7 +205,7 @@ async def test_a_limited_node_answers_no_calls_but_those_made_to_it(out: Outside
 async def test_a_connection_ends_with_its_credential(out: Outside) -> None:
     async with out.client(credential=out.credential(ttl=3.0)) as client:  # certificates count whole seconds
         assert await client.ref(Cart, "ann").add("tea") == 1
-        [link] = out.gateway._gateway.links
+        [link] = out.gateway._parts.gateway.links
         assert link._end is not None
         assert 0.0 < link._end.when() - asyncio.get_running_loop().time() <= 3.0
         await eventually(lambda: client.node is None, 8.0)
@@ -391,7 +391,7 @@ async def test_frames_that_no_client_sends_end_the_connection_and_nothing_else(f
     await raw.said()
     raw.say(frame)
     await raw.ended()
-    await eventually(lambda: not out.gateway._gateway.links)
+    await eventually(lambda: not out.gateway._parts.gateway.links)
     assert await out.gateway.ref(Cart, "ann").lines() == ["tea"]
     async with out.client() as client:
         assert await client.ref(Cart, "ann").lines() == ["tea"]

@@ -88,7 +88,7 @@ async def test_garbage_inside_of_tls_is_closed_and_disturbs_nobody(there: Place,
 
 
 def hello_to(node: Node, changes: dict[str, Any]) -> dict[str, Any]:
-    hello = node._peers._hello(node.id)  # pyright: ignore[reportPrivateUsage]
+    hello = node._parts.peers._hello(node.id)  # pyright: ignore[reportPrivateUsage]
     return {**hello, "node": "stranger", "to_incarnation": 0, **changes}
 
 
@@ -144,7 +144,7 @@ async def test_a_seed_of_another_cluster_refuses() -> None:
 async def test_a_corrupt_frame_costs_the_connection_and_no_more(there: Place) -> None:
     echo = there.node.ref(Echo, "e")
     assert await echo.say(1) == 1
-    connection = there.node._peers.link(there.owner.id).connection  # pyright: ignore[reportPrivateUsage]
+    connection = there.node._parts.peers.link(there.owner.id).connection  # pyright: ignore[reportPrivateUsage]
     assert connection is not None
     connection.write([b"\xc1\xc1\xc1"])
     lost = await raised(using(echo, timeout=2).wait("never"))
@@ -170,12 +170,12 @@ NONSENSE = [
 async def test_frames_without_a_meaning_cost_the_connection_and_no_more(there: Place, nonsense: list[Any]) -> None:
     """What came before such a frame is handled, what comes after it in the batch is not."""
     echo = there.node.ref(Echo, "e")
-    link = there.node._peers.link(there.owner.id)  # pyright: ignore[reportPrivateUsage]
+    link = there.node._parts.peers.link(there.owner.id)  # pyright: ignore[reportPrivateUsage]
     view = there.node._router.routes.view_number  # pyright: ignore[reportPrivateUsage]
     for count in range(3):
         gates.seen.clear()
         await echo.note("asked")  # its number is said on each connection
-        theirs = there.owner._peers.link(there.node.id)  # pyright: ignore[reportPrivateUsage]
+        theirs = there.owner._parts.peers.link(there.node.id)  # pyright: ignore[reportPrivateUsage]
         noting = next(number for number, (_, found) in theirs.messages.items() if found.name == "note")
         before, after = (link.pack([TELL, noting, "e", view, what]) for what in ("before", "after"))
         connection = link.connection

@@ -43,12 +43,12 @@ def message_number(link: Link, name: str) -> int:
 
 def link_to(place: Place) -> Link:
     """Return the caller's link to the owner."""
-    return place.node._peers.link(place.owner.id)
+    return place.node._parts.peers.link(place.owner.id)
 
 
 def link_from(place: Place) -> Link:
     """Return the owner's link to the caller."""
-    return place.owner._peers.link(place.node.id)
+    return place.owner._parts.peers.link(place.node.id)
 
 
 def writes_of(link: Link) -> list[int]:

@@ -102,7 +102,7 @@ async def guest_of(folder: Path, issued: Issue) -> AsyncIterator[Place]:
 
 
 def link_from(place: Place) -> Link:
-    return place.owner._peers.link(place.node.id)
+    return place.owner._parts.peers.link(place.node.id)
 
 
 async def rests_on(link: Link, until: float) -> None:
@@ -148,7 +148,7 @@ async def test_who_renews_in_time_loses_no_call(tmp_path: Path, issued: Issue) -
             issued(tmp_path, place.node.cluster, times * TTL)
             await rests_on(link, time.time() + (times - 0.5) * TTL)
         pass_time(place.owner, 2 * TTL + LEEWAY + 1)
-        place.owner._peers.recheck()
+        place.owner._parts.peers.recheck()
         gates.let_go("a", "b")
         assert await call == "made"
         assert [page async for page in pages] == [2]
@@ -160,7 +160,7 @@ async def test_who_cannot_dial_is_asked_for_its_new_certificate(
 ) -> None:
     async with guest_of(tmp_path, limited) as place:
         assert await place.node.ref(Report, 1).say() == "said"
-        monkeypatch.setattr(place.node._peers, "recheck", lambda: None)
+        monkeypatch.setattr(place.node._parts.peers, "recheck", lambda: None)
         limited(tmp_path, place.node.cluster, 10 * TTL)
         await eventually(lambda: place.node._trust._identity.until > time.time() + 9 * TTL)
         pass_time(place.owner, TTL - 1)
@@ -194,6 +194,6 @@ async def test_between_members_with_the_secret_nothing_ends(tmp_path: Path) -> N
         assert await place.node.ref(Report, 1).say() == "said"
         connection = link_from(place).connection
         pass_time(place.owner, 10 * 24 * 3600.0)
-        place.owner._peers.recheck()
+        place.owner._parts.peers.recheck()
         assert await place.node.ref(Report, 1).say() == "said"
         assert link_from(place).connection is connection

@@ -85,7 +85,7 @@ class Edge:
 
     @property
     def is_connected(self) -> bool:
-        return self.node._peers.link(self.trust.node_id).is_up
+        return self.node._parts.peers.link(self.trust.node_id).is_up
 
 
 def key_of(owner: Node) -> str:
@@ -95,7 +95,7 @@ def key_of(owner: Node) -> str:
 
 
 def say_hello(trust: Trust, node: Node, writer: asyncio.StreamWriter, **more: object) -> None:
-    hello = {**node._peers._hello(node.id), "node": trust.node_id, "to_incarnation": 0, "dials": 1, **more}
+    hello = {**node._parts.peers._hello(node.id), "node": trust.node_id, "to_incarnation": 0, "dials": 1, **more}
     data = _msgpack.packb(hello)
     writer.write(struct.pack("!I", len(data)) + data)
 
@@ -136,7 +136,10 @@ async def an_edge(folder: Path, ttl: float = 600) -> AsyncIterator[Edge]:
 
 def between(edge: Edge) -> list[Any]:
     """Return the connection between the two nodes, as both see it."""
-    return [edge.node._peers.link(edge.other.id).connection, edge.other._peers.link(edge.node.id).connection]
+    return [
+        edge.node._parts.peers.link(edge.other.id).connection,
+        edge.other._parts.peers.link(edge.node.id).connection,
+    ]
 
 
 async def test_it_may_call_what_its_patterns_allow_and_nothing_else(edge: Edge) -> None:
@@ -192,7 +195,7 @@ async def test_it_cannot_answer_for_others(edge: Edge) -> None:
     edge.say([wire.MOVED, number, edge.trust.node_id, 1], [wire.END, number], [wire.ITEM, number, 1])
     assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
     assert not call.done()
-    assert edge.node._router.calls[number].link is edge.node._peers.link(edge.other.id)
+    assert edge.node._router.calls[number].link is edge.node._parts.peers.link(edge.other.id)
     call.cancel()
 
 
@@ -225,7 +228,7 @@ async def test_its_connection_ends_with_its_credential(tmp_path: Path) -> None:
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
         await rest_of(edge.reader)
         assert not edge.is_connected
-        assert "has ended" in edge.node._peers.link(edge.trust.node_id).trouble
+        assert "has ended" in edge.node._parts.peers.link(edge.trust.node_id).trouble
 
 
 async def test_who_is_in_no_view_loses_its_connection_with_the_key(tmp_path: Path) -> None:
@@ -235,10 +238,10 @@ async def test_who_is_in_no_view_loses_its_connection_with_the_key(tmp_path: Pat
         reader, writer = await greeted(Trust.found(SECRET.render().encode(), cluster, node_id="ghost"), node)
         late = Trust.found(SECRET.render().encode(), cluster, node_id="late")
         late_reader, late_writer = await dial_as(late, node, LINKS)
-        assert node._peers.link("ghost").is_up
+        assert node._parts.peers.link("ghost").is_up
         write_private(file, Secret((new,)).render())
         await rest_of(reader)
-        assert "was dropped" in node._peers.link("ghost").trouble
+        assert "was dropped" in node._parts.peers.link("ghost").trouble
         say_hello(late, node, late_writer)
         assert b"was dropped" in await rest_of(late_reader)
         for used in (writer, late_writer):
@@ -250,9 +253,9 @@ async def test_nothing_is_kept_of_nodes_that_were_never_members(edge: Edge) -> N
     for number in range(3):
         trust = Trust.found(edge.credential, edge.trust.cluster, node_id=f"{name}.{number}")
         _, writer = await greeted(trust, edge.node)
-        assert edge.node._peers.link(trust.node_id).is_up
+        assert edge.node._parts.peers.link(trust.node_id).is_up
         writer.transport.abort()
-    await eventually(lambda: edge.node._peers.links.keys() == {edge.other.id, edge.trust.node_id})
+    await eventually(lambda: edge.node._parts.peers.links.keys() == {edge.other.id, edge.trust.node_id})
 
 
 async def test_a_credential_speaks_for_any_number_of_nodes_and_so_many_are_connected(

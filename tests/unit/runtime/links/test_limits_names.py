@@ -186,4 +186,4 @@ async def test_nodes_that_are_made_up_are_few(here: Place, monkeypatch: pytest.M
         for n in range(20):
             peer.say([wire.REQUEST_X, n, 1, "k", 5000, 1, [*META[:4], f"made up {n}", *META[5:]]])
         assert "none of the members" in await peer.cut_off()
-    assert len(here.node._peers.links) < 10
+    assert len(here.node._parts.peers.links) < 10

@@ -40,7 +40,7 @@ class Echo(Actor):
 
 
 def link(node: Node, peer: Node) -> Link:
-    return node._peers.link(peer.id)
+    return node._parts.peers.link(peer.id)
 
 
 def only_pickle_carries() -> object:
@@ -85,8 +85,7 @@ async def test_a_peer_that_the_view_shows_with_another_key_is_dropped(there: Pla
     assert await there.node.ref(Echo, 1).say(1) == 1
     members = [replace(m, key=bytes(32)) if m.id == there.owner.id else m for m in there.node.members]
     view = View(there.node.view.lineage, there.node.view.number + 1, tuple(members))
-    there.node._host.install(view)
-    there.node._peers.install(view)
+    there.node._cluster_events._follow(view)
     assert not link(there.node, there.owner).is_up
     error = await raised(using(there.node.ref(Echo, 1), timeout=0.5).say(2))
     assert isinstance(error, Unreachable)
@@ -97,9 +96,9 @@ async def test_a_peer_that_the_view_shows_with_another_key_is_dropped(there: Pla
 async def test_the_dialler_says_why_the_other_refused_it() -> None:
     """What TLS cannot know, such as whether this is the same run, the hellos find out."""
     async with a_place(REMOTE) as place:
-        place.owner._peers.node_id = "renamed"
+        place.owner._parts.peers.node_id = "renamed"
         error = await raised(using(place.node.ref(Echo, 1), timeout=0.5).say(1))
-        place.owner._peers.node_id = place.owner.id
+        place.owner._parts.peers.node_id = place.owner.id
         assert isinstance(error, Unreachable)
         assert "this is node renamed" in str(error)
 
@@ -115,7 +114,7 @@ async def test_who_never_answers_a_dial_is_given_up_in_time() -> None:
             members[place.owner.id] = replace(members[place.owner.id], address=address)
             started = time.monotonic()
             with pytest.raises(TimeoutError):
-                await place.node._peers._attempt(link(place.node, place.owner))
+                await place.node._parts.peers._attempt(link(place.node, place.owner))
             assert time.monotonic() - started < 2 * HANDSHAKE
 
 

@@ -27,7 +27,7 @@ async def test_a_minority_says_that_it_serves_nothing_and_that_it_serves_again()
     async with cluster(5) as c:
         minority, majority = [listen(c, number) for number in (3, 4)], listen(c, 0)
         before = c.node(3).node.members
-        lease = c.node(3).node._profile.lease
+        lease = c.node(3).node._parts.profile.lease
         await asyncio.sleep(0.1)  # so that they listen
         await c.partition([0, 1, 2], [3, 4])
         took = await c.until(lambda: all(told() for told in minority), 10, "word of the lost lease")
@@ -51,7 +51,7 @@ async def test_a_minority_says_that_it_serves_nothing_and_that_it_serves_again()
 async def test_a_majority_that_is_away_for_less_than_twice_a_lease_is_not_told_of() -> None:
     async with cluster(3) as c:
         told = listen(c, 2)
-        lease = c.node(2).node._profile.lease
+        lease = c.node(2).node._parts.profile.lease
         await asyncio.sleep(0.1)
         await c.partition([0, 1], [2])
         await c.until(lambda: not c.node(2).has_lease, 10, "the end of the lease")

@@ -81,7 +81,7 @@ async def test_members_spawn_beside_a_limited_node_that_was_there_first(tmp_path
             assert await own.say() == 5
             refused = await raised(edge.spawn(props(Job, 1), name="more"))
             assert "the credential of node edge is limited" in str(refused)
-            assert not any(copy.rows for copy in edge._host.lives.register._keeper.copies.copies.values())
+            assert not any(copy.rows for copy in edge._parts.registry._keeper.copies.copies.values())
             began = time.monotonic()
         assert time.monotonic() - began < 3, "a member that leaves waits for no limited node"
         assert await spawned(edge, "b") == [*range(COUNT)], "alone, it goes by its own word"
@@ -146,7 +146,7 @@ async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
         a_node(cluster, member, one, secret=edges[1]),
     ):
         assert await spawned(member, "a") == [*range(COUNT)]
-        register = member._host.lives.register
+        register = member._parts.registry
         assert {register.keepers(partition) for partition in range(1024)} == {(member.id,)}
         await eventually(lambda: not register._words)
 

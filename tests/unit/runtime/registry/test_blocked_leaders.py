@@ -36,7 +36,7 @@ def _started() -> None:
 
 def keepers(c: Cluster) -> list[ClusterNode]:
     """Return who keeps the row of the worker, its leader first."""
-    ids = c.node(0).node._host.lives.register.keepers(partition_of_path("/worker"))
+    ids = c.node(0).node._parts.registry.keepers(partition_of_path("/worker"))
     return [next(node for node in c.running if node.id == node_id) for node_id in ids]
 
 

@@ -408,7 +408,7 @@ async def test_a_cancel_that_overtakes_its_call_still_wins(there: Place) -> None
     """The call goes round by a node that has to send it on; the cancel comes first."""
     slow = there.node.ref(Slow, "s")
     await slow.note("there")
-    link = there.node._peers.link(there.owner.id)
+    link = there.node._parts.peers.link(there.owner.id)
     message = type(slow).note.__ringcast_message__  # type: ignore[attr-defined]
     number = there.node._router.number + 1
     link.send_cancel(message, number, "s", False)
@@ -432,7 +432,7 @@ async def test_a_cancelled_call_leaves_nothing_behind(place: Place) -> None:
 async def test_cancels_that_came_too_late_are_forgotten(there: Place) -> None:
     slow = there.node.ref(Slow, "s")
     await slow.note("there")
-    link = there.owner._peers.link(there.node.id)  # pyright: ignore[reportPrivateUsage]
+    link = there.owner._parts.peers.link(there.node.id)  # pyright: ignore[reportPrivateUsage]
     link.cancelled.update({1: 0.0, 2: 0.0})
     await slow.note("again")
     assert link.cancelled == {}

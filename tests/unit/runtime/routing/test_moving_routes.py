@@ -73,7 +73,7 @@ async def test_a_message_to_the_wrong_node_is_sent_on() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number, "astray"]
-        one._arrivals.message(None, kind, message, frame)
+        one._parts.arrivals.message(None, kind, message, frame)
         await eventually(lambda: one.stats()["forwarded"] == 1)
         async with asyncio.timeout(5):
             while not (notes := await ref.notes()):
@@ -86,7 +86,7 @@ async def test_a_message_that_is_sent_on_for_ever_is_refused() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         meta: list[Any] = [["round and round"], {}, None, None, wire.MAX_HOPS]
-        one._arrivals.message(None, kind, message, [wire.TELL_X, message.number, key, one.view.number, meta])
+        one._parts.arrivals.message(None, kind, message, [wire.TELL_X, message.number, key, one.view.number, meta])
         letter = next(iter(one.dead_letters))
         assert letter.method == "note"
         assert f"sent on {wire.MAX_HOPS} times" in letter.reason
@@ -98,7 +98,7 @@ async def test_a_message_waits_for_the_view_that_its_sender_has_seen() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number + 1, "early"]
-        one._arrivals.message(None, kind, message, frame)
+        one._parts.arrivals.message(None, kind, message, frame)
         assert one.stats()["forwarded"] == 0, "it is held"
         await two.leave()  # the view that makes this node the owner
         assert await ref.notes() == ["early"]
@@ -110,7 +110,7 @@ async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) 
     async with two_hosts() as (one, two):
         key, _ = await owned_by(one, one)
         kind, message = known(one)
-        link = one._peers.link(two.id)
+        link = one._parts.peers.link(two.id)
         if link.connection is not None:
             link.down(link.connection, "it is to come anew")
         asked = Call(loop=asyncio.get_running_loop())
@@ -118,7 +118,9 @@ async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) 
         two._router.calls[999] = asked
         meta: list[Any] = [["x" * size], {}, [], None, two.id, 1, None]
         note = kind.actor.messages["repeat"]
-        one._arrivals.message(None, kind, note, [wire.REQUEST_X, 999, note.number, key, 5000, one.view.number, meta])
+        one._parts.arrivals.message(
+            None, kind, note, [wire.REQUEST_X, 999, note.number, key, 5000, one.view.number, meta]
+        )
         async with asyncio.timeout(5):
             assert await asked == "x" * size
 
@@ -130,17 +132,17 @@ async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> N
         asked = submit(ref.hold, "for ever")
         await gates.entered("for ever")
         (number,) = [number for number, call in one._router.calls.items() if call.message.name == "hold"]
-        link = two._peers.link("a node that is no member")
+        link = two._parts.peers.link("a node that is no member")
         meta: list[Any] = [["second"], {}, [], None, one.id, 1, None]
         frame, buffers = link.pack_parts([wire.REQUEST_X, number, message.number, key, 5000, 1, meta])
-        two._arrivals.undeliverable(Parcel(message, 0, frame, buffers, None), "it is gone")
+        two._parts.arrivals.undeliverable(Parcel(message, 0, frame, buffers, None), "it is gone")
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
         told: list[Any] = [wire.TELL_X, message.number, key, 1, [["told"], {}, None, None, 1]]
-        two._arrivals.undeliverable(Parcel(message, 0, *link.pack_parts(told), None), "it is gone")
+        two._parts.arrivals.undeliverable(Parcel(message, 0, *link.pack_parts(told), None), "it is gone")
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", "it is gone")]
 
 
@@ -174,9 +176,9 @@ async def test_so_has_one_that_others_sent_to_a_member_to_which_there_was_no_con
         asked = submit(ref.holding, "gone")
         await gates.entered("gone")
         (call,) = [call for call in one._router.calls.values() if call.message.name == "holding"]
-        elsewhere = one._peers.link("a member that was killed")
+        elsewhere = one._parts.peers.link("a member that was killed")
         call.link = elsewhere
-        one._peers._drop(elsewhere.peer)
+        one._parts.peers._drop(elsewhere.peer)
         gates.let_go("gone")
         assert await asked == "gone"
-        assert call.link is one._peers.link(two.id)
+        assert call.link is one._parts.peers.link(two.id)

@@ -28,7 +28,7 @@ class Heard(Actor):
 async def test_a_message_for_a_node_that_is_lost_goes_to_the_next_owner() -> None:
     async with Node(cluster="again", discovery=[]) as node:
         ref = node.ref(Heard, "h")
-        host, peers = node._host, node._peers
+        host, peers = node._host, node._parts.peers
         message = host.kinds.of(actor_type(Heard)).actor.messages["say"]
         lost = peers.link("a node that is no member")
         head: list[Any] = [wire.TELL_X, message.number, "h", node.view.number, [["forwarded"], {}, None, None, 1]]

@@ -163,15 +163,17 @@ async def test_what_two_hand_on_is_told_once() -> None:
         quarry = await spawned(c, c.node(1), TEMPORARY)
         hunter = owned(c, Hunter, c.node(2))[0]
         await hunter.watch(quarry)
-        wills = [will for node in c.running for will in node.node._host.wills._kept.values()]
+        wills = [will for node in c.running for will in node.node._parts.lifecycle.handover._kept.values()]
         assert len(wills) == 2
         assert wills[0] == wills[1]
         await lose(c, c.node(2), c.node(1))
         await notices(c, "lost")
-        assert not any(node.node._host.wills._kept or node.node._host.wills._made for node in c.running)
+        assert not any(
+            node.node._parts.lifecycle.handover._kept or node.node._parts.lifecycle.handover._made for node in c.running
+        )
         will = wills[0]
         for node in c.running:
-            node.node._host.wills._kept[will.id] = will
-            node.node._host.wills.view_changed(node.node.view)
+            node.node._parts.lifecycle.handover._kept[will.id] = will
+            node.node._parts.lifecycle.handover.view_changed(node.node.view)
         await notices(c, "lost")
-        assert not any(node.node._host.wills._kept for node in c.running)
+        assert not any(node.node._parts.lifecycle.handover._kept for node in c.running)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, ChildSpec, Node, Supervisor, props
+from ringcast.runtime.supervision.spawn_state import life_of
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 
@@ -88,5 +89,5 @@ async def test_names_that_are_not_declared_are_not_remembered() -> None:
             assert await tree.remove_child(f"extra-{number}")
         cell = node_of(c, tree).node._host.kinds.named(tree._type_name).cells[tree._key]
         assert cell.life is not None
-        assert cell.life.notes.removed == ()
+        assert life_of(cell).notes.removed == ()
         assert await tree.names() == list("abcdef")

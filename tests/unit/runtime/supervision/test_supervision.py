@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import pytest_asyncio
@@ -357,15 +357,15 @@ async def test_the_root_retries_for_ever_and_shows_it() -> None:
         part = await here.node.spawn(props(Part, "p"), name="p")
         await eventually(lambda: gates.seen.count("start p") > 6)
         (cell,) = here.node._host.cells()  # pyright: ignore[reportPrivateUsage]
-        shown = _shown(cell)
+        shown = _shown(cell, cast(Any, cell.host.lifecycle))
         assert shown["state"] == "failing"
         assert shown["supervisor"] == "root"
         assert shown["restarts"] > 3
         broken.clear()
         await eventually(lambda: cell.actor is not None)
         assert await part.get() == 0
-        assert _shown(cell)["state"] == "failing"
-        await eventually(lambda: _shown(cell)["state"] == "active")
+        assert _shown(cell, cast(Any, cell.host.lifecycle))["state"] == "failing"
+        await eventually(lambda: _shown(cell, cast(Any, cell.host.lifecycle))["state"] == "active")
 
 
 async def test_an_ordinary_parent_that_fails_for_its_children_ends_them(quick: Place) -> None:
@@ -611,9 +611,9 @@ async def test_a_child_is_left_running_when_the_node_of_its_parent_is_lost() -> 
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
         (cell,) = [cell for cell in b._host.cells() if cell.life is not None]  # pyright: ignore[reportPrivateUsage]
-        assert _shown(cell)["supervisor"] == "root"
+        assert _shown(cell, cast(Any, cell.host.lifecycle))["supervisor"] == "root"
         assert await parent.hire("c") == child
-        assert str(_shown(cell)["supervisor"]).endswith(f"Placer[{key}]")
+        assert str(_shown(cell, cast(Any, cell.host.lifecycle))["supervisor"]).endswith(f"Placer[{key}]")
         gates.seen.clear()
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
@@ -629,7 +629,7 @@ class Placer(Actor, supervision=OneForOne(backoff=FAST)):
 async def crash(node: Node) -> None:
     """End a node as a kill would, as far as one process can: its actors do not get to say goodbye."""
     await node._membership.stop()  # pyright: ignore[reportPrivateUsage]
-    await node._peers.stop()  # pyright: ignore[reportPrivateUsage]
+    await node._parts.peers.stop()  # pyright: ignore[reportPrivateUsage]
     await node._host.stop_background()  # pyright: ignore[reportPrivateUsage]
     node._watchdog.stop()  # pyright: ignore[reportPrivateUsage]
     node._forget_definitions()  # pyright: ignore[reportPrivateUsage]

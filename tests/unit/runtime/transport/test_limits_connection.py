@@ -68,7 +68,7 @@ class Rogue:
 
     @property
     def link(self) -> Link:
-        return self.node._peers.link(PEER)
+        return self.node._parts.peers.link(PEER)
 
     def say(self, *frames: object) -> None:
         self.writer.write(batch(packed(*frames)))
@@ -104,7 +104,7 @@ class Rogue:
 async def rogue(node: Node) -> AsyncIterator[Rogue]:
     """Shake hands as a member would; this is the one place that knows how."""
     reader, writer = await dial_as(trust_like(node, PEER), node, LINKS)
-    hello = node._peers._hello(node.id)
+    hello = node._parts.peers._hello(node.id)
     writer.write(batch(packed({**hello, "node": PEER, "to_incarnation": 0, "dials": next(_dials)})))
     (size,) = struct.unpack("!I", await reader.readexactly(4))
     assert _msgpack.unpackb(await reader.readexactly(size))["node"] == node.id
@@ -380,7 +380,7 @@ async def test_one_large_answer_may_wait_alone() -> None:
 async def test_new_messages_wait_while_the_line_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "UNSENT_HELD", -1)
     async with a_place("remote") as place:
-        link = place.node._peers.link(place.owner.id)
+        link = place.node._parts.peers.link(place.owner.id)
         assert await place.node.ref(Echo, "e").say(1) == 1
         assert link.connection is not None
         link.connection.pause_writing()

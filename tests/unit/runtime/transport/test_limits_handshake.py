@@ -47,8 +47,8 @@ async def hung_up(reader: asyncio.StreamReader) -> None:
 def shaking(node: Node, channel: bytes) -> int:
     """Return how many connections are at their handshake."""
     counts: dict[bytes, Callable[[], int]] = {
-        LINKS: lambda: len(list(node._peers._greeting)),
-        CLIENTS: lambda: len(list(node._gateway._greeting)),
+        LINKS: lambda: len(list(node._parts.peers._greeting)),
+        CLIENTS: lambda: len(list(node._parts.gateway._greeting)),
         CONTROL: lambda: len(node._control._shaking),
     }
     return counts[channel]()

@@ -36,5 +36,5 @@ FRAMES: list[tuple[list[Any], Effect | None]] = [
 
 @pytest.mark.parametrize(("frame", "effect"), FRAMES, ids=lambda value: str(value)[:20])
 def test_which_frames_are_effects_of_turns(frame: list[Any], effect: Effect | None) -> None:
-    codec = Node(cluster=new_cluster(), discovery=[])._codec
+    codec = Node(cluster=new_cluster(), discovery=[])._parts.codec
     assert effect_in(codec.pack(frame)) == effect

@@ -1,0 +1,151 @@
+"""The interfaces through which activations reach the floors above: routing, supervision and durable state."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+
+    from ...actors.context import Timer
+    from ...actors.placement import Placement
+    from ...actors.props import Props
+    from ...actors.ref import ActorRef
+    from ...actors.supervision import Restart
+    from ...actors.turn import Turn
+    from .cell import Cell
+    from .envelope import Envelope
+    from .lease import LeaseWatch
+
+
+class Router(Protocol):
+    """The sending side of the node."""
+
+    ask_timeout: float
+    stopped: str | None
+    """The reason why the node takes no calls; None while it runs."""
+    vigil: LeaseWatch
+
+    def trace_of(self, turn: Turn) -> str:
+        """Return the name of a turn's chain of calls, for logs."""
+        ...
+
+
+class Transaction(Protocol):
+    """The running turn of a durable actor, which holds its effects back until its state is saved."""
+
+    turn: Turn
+
+    def keep(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
+        """Keep an effect until the save."""
+        ...
+
+    def timer(
+        self, cell: Cell, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Timer:
+        """Return a timer that starts with the save; see `start_timer`."""
+        ...
+
+
+class SpawnState(Protocol):
+    """The data that a spawned actor keeps across its restarts."""
+
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    parent: ActorRef | None
+    is_over: bool
+    """Whether its supervisor has decided not to start it again."""
+
+    @property
+    def outlives_its_node(self) -> bool:
+        """Whether the actor is started elsewhere when its node leaves or is lost."""
+        ...
+
+
+class Children(Protocol):
+    """The actors that one actor supervises."""
+
+    def __iter__(self) -> Iterator[Any]:
+        """Iterate over the refs of the children."""
+        ...
+
+    def __contains__(self, child: Any, /) -> bool:
+        """Return whether a ref is one of the children."""
+        ...
+
+    def reopen(self) -> None:
+        """Begin anew with the children that `close` has kept; the past does not count."""
+        ...
+
+
+class Lifecycle(Protocol):
+    """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
+
+    patience: float
+    """Seconds that `on_stop` may take."""
+
+    async def spawn(
+        self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
+    ) -> ActorRef:
+        """Start an actor as a child of `parent`, or return the running actor of that name."""
+        ...
+
+    async def stop(self, ref: Any, by: Cell | None = None) -> None:
+        """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
+        ...
+
+    async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
+        """Call `notice` with the reason when an actor ends; return a function that cancels the watch."""
+        ...
+
+    async def watch_for(self, cell: Cell, ref: Any) -> None:
+        """Call the `on_terminated` of `cell` when the actor of `ref` ends."""
+        ...
+
+    async def declare(self, cell: Cell, actor: Any) -> None:
+        """Start the children that a supervisor declares."""
+        ...
+
+    def adopt_children(self, cell: Cell) -> None:
+        """Begin to take over the running children of an earlier activation of this actor."""
+        ...
+
+    def started(self, cell: Cell) -> None:
+        """Report to its supervisor that a spawned actor is up."""
+        ...
+
+    def is_down(self, cell: Cell, event: str, why: str) -> None:
+        """Report to its supervisor that a spawned actor has failed, ended or halted."""
+        ...
+
+    async def close(self, cell: Cell, reason: str) -> None:
+        """Stop the children of an activation that ends, unless they are kept for its next start."""
+        ...
+
+    def stops_with_its_parent(self, cell: Cell) -> bool:
+        """Return whether an actor on this node is the parent of `cell`, and will stop it."""
+        ...
+
+    def is_notice(self, envelope: Envelope) -> bool:
+        """Return whether a message is a call of `on_terminated`, which moves with its watch and is not forwarded."""
+        ...
+
+    def seek(self, cell: Cell, envelope: Envelope) -> None:
+        """Forward a message to the node on which the spawned actor of `cell` continues."""
+        ...
+
+    def removed(self, cell: Cell, reason: str) -> None:
+        """Update the watches of and on an activation that was removed from this node."""
+        ...
+
+    def released(self, cell: Cell, reason: str) -> None:
+        """Report to the registry and to watchers that a spawned actor has left this node."""
+        ...
+
+    def refuse_spawns(self) -> None:
+        """Fail the pending spawns that cannot complete because this node is leaving."""
+        ...
+
+    def has_heirs(self) -> bool:
+        """Return whether another member can take over this node's actors."""
+        ...

@@ -1,0 +1,126 @@
+"""`Parts`: creates the parts of one run of a node, and connects them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from ...actors.actor import Actor
+from ...actors.ref import ActorRef
+from ...discovery.lease_gate import Gate
+from ...discovery.partitions.groups import Groups
+from ..activation.host import Host
+from ..activation.kinds import Kinds
+from ..activation.lease import LeaseWatch
+from ..activation.ownership import Ownership
+from ..clients.gateway import Gateway
+from ..codec.codec import Codec
+from ..config import NodeConfig
+from ..durable.durable_cell import DurableCell
+from ..durable.node_store import NodeStore
+from ..flow.dead_letters import DeadLetters
+from ..links.authorization import Authorize, Guard
+from ..links.peers import Peers
+from ..links.sealed_calls import Seals
+from ..routing.incoming import Incoming
+from ..routing.node_calls import NodeCalls
+from ..routing.router import Router
+from ..stores import Store
+from ..supervision.lifecycle import Lifecycle
+from ..transport.peer_limits import client_bounds
+from .options import Options
+
+
+class Parts:
+    """The parts of a node that run on the application's event loop."""
+
+    def __init__(
+        self,
+        options: Options,
+        config: NodeConfig,
+        router: Router,
+        store: Store | Callable[[], Store],
+        authorize: Authorize | None,
+        dead_letters: DeadLetters,
+    ) -> None:
+        """Create the parts. `router` is initialised again in place, because refs of an earlier run are bound to it."""
+        self.options, self.config, self.router = options, config, router
+        self.trust = options.trust
+        self.node_id = options.trust.node_id
+        self.profile = profile = config.membership_profile(is_local=self.options.is_local)
+        self.gate = gate = Gate()
+        self.vigil = vigil = LeaseWatch(self.node_id, gate, profile.lease)
+        self.groups = groups = Groups(self.options.quorum)
+        earlier = vars(router).get("routes")
+        Router.__init__(
+            router,
+            self.node_id,
+            config.ask_timeout,
+            config.copy_local,
+            config.in_flight_bytes,
+            config.link_in_flight_bytes,
+            gate,
+            vigil,
+        )
+        if earlier is not None:  # refs must not take a route of an earlier run for one of this
+            router.routes.version = earlier.version + 1
+        allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
+        self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
+        kinds = Kinds(self.node_id, router, allows_pickle, groups)
+        self.host = host = Host(self.node_id, router, kinds, self.codec, dead_letters)
+        self.tenancy = tenancy = Ownership(self.node_id, kinds, gate, vigil)
+        host.gate, host.tenancy, host.move_seconds, tenancy.host = gate, tenancy, profile.drain, host
+        host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
+        self.arrivals = arrivals = Incoming(self.node_id, host, router)
+        self.peers = Peers(self.trust, config, self.codec, plain, router, host, arrivals)
+        self.system = system = NodeCalls(self.node_id, router, host, config.ask_timeout)
+        system.peers = self.peers
+        routes = router.routes
+        router.host = routes.host = host
+        routes.peers, routes.arrivals, routes.has_register = self.peers, arrivals, True
+        arrivals.peers, arrivals.verbs = self.peers, system.verbs
+        arrivals.seals = seals = self._make_seals()
+        arrivals.guard = guard = Guard(self.node_id, self.options.cluster, authorize)
+        self.gateway = Gateway(self.trust, config, plain, router, host, arrivals, guard, seals)
+        host.lifecycle = self.lifecycle = lifecycle = Lifecycle(host, router, system, config.root, config.drain_timeout)
+        self.registry = registry = lifecycle.registry
+        routes.locator, routes.locations = lifecycle.locator, registry.whereabouts
+        self.store = NodeStore(
+            host,
+            plain,
+            store,
+            max_state_bytes=config.max_state_bytes,
+            patience=config.store_timeout,
+            start_patience=config.store_start_timeout,
+            user=partial(self.options.describe, self.trust) if self.options.describe is not None else None,
+        )
+        host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
+        self.peers.on_up, self.peers.on_over = registry.linked, registry.shut_out
+        vigil.refused += [tenancy, routes, self.peers]
+
+    def bind(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Give the parts the event loop on which the node starts."""
+        self.router.loop = self.router.routes.loop = self.router.limits.loop = loop
+        self.host.loop = self.host.runners.loop = self.vigil.loop = loop
+
+    def _make_codec(self, allow_pickle: bool) -> Codec:
+        return Codec(
+            allow_pickle=allow_pickle,
+            ref_type=ActorRef,
+            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
+            ref_from_wire=lambda parts: self.host.kinds.ref_from_wire(parts),
+            actor_type=Actor,
+        )
+
+    def _make_seals(self) -> Seals:
+        codec = Codec(
+            allow_pickle=False,
+            ref_type=ActorRef,
+            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
+            ref_from_wire=lambda parts: self.host.kinds.known_ref(*parts),
+            actor_type=Actor,
+            bounds=client_bounds(self.config),
+            has_tracebacks=self.config.client_tracebacks,
+        )
+        return Seals(codec, self.node_id, self.options.cluster, has_tracebacks=self.config.client_tracebacks)

@@ -1,0 +1,130 @@
+"""`ClusterEvents`: brings views, leases, fences and connections from the membership's thread to the node's parts."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable
+from typing import Any
+
+from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, View
+from ...discovery.partitions.groups import digest_of
+from ...discovery.partitions.ring import foresee
+from ..transport.pending_handshakes import admission_of
+from .assembly import Parts
+
+
+class ClusterEvents:
+    """Owns a node's membership, and applies its decisions on the application's event loop, in order."""
+
+    def __init__(
+        self,
+        parts: Parts,
+        *,
+        on_view: Callable[[], None],
+        on_event: Callable[[Event], None],
+        on_connection: Callable[[socket.socket, bytes], None],
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        """Create the membership; the callbacks run on the application's event loop."""
+        from ...discovery.membership import Membership  # late: a tenth of the time of `import ringcast`
+
+        self._parts = parts
+        self._on_view, self._on_event, self._on_failure = on_view, on_event, on_failure
+        options, config = parts.options, parts.config
+        self.membership = Membership(
+            trust=options.trust,
+            listen=options.listen,
+            advertise=options.advertise,
+            labels=options.labels,
+            hosts=frozenset(),
+            hosts_by_value=config.allows_pickle(is_encrypted=options.trust.is_encrypted) and options.hosts is None,
+            discovery=options.discovery,
+            profile=parts.profile,
+            gate=parts.gate,
+            shares_of=parts.groups.shares_of,
+            on_met=foresee,
+            on_opened=lambda opened: self.from_thread(parts.tenancy.wake),
+            on_lease=lambda: self.from_thread(parts.vigil.leased),
+            on_fence=lambda why, me: self.from_thread(self._fence, me),
+            on_view=lambda view: self.from_thread(self._install, view),
+            on_event=lambda event: self.from_thread(on_event, event),
+            on_connection=lambda sock, channel: self.from_thread(on_connection, sock, channel),
+            on_failure=lambda error: self.from_thread(on_failure, error),
+            admission=admission_of(config),
+            archive=options.archive,
+            expect=options.expect,
+            may_found=options.may_found,
+            trusts_refusal=config.trust_refused,
+            config_digest=digest_of(options.split_brain),
+        )
+        parts.groups.changed = self.membership.reshare
+        parts.store.on_opened = self._announce_store
+        parts.tenancy.emptied = self.membership.emptied
+        parts.vigil.on_changed = self._lease_changed
+
+    def from_thread(self, function: Callable[..., object], *args: Any) -> None:
+        """Call `function` on the application's event loop, unless that loop is closed."""
+        with contextlib.suppress(RuntimeError):
+            self._parts.host.loop.call_soon_threadsafe(function, *args)
+
+    def _install(self, view: View) -> None:
+        if self._parts.host.ended is not None:
+            return
+        try:
+            self._follow(view)
+        except Exception as error:  # a view that is half installed is worse than no node
+            self._on_failure(error)
+        else:
+            self._on_view()
+
+    def _follow(self, view: View) -> None:
+        """Give a view to every part. Order matters: routes before actors move, the registry before supervisors."""
+        parts = self._parts
+        host, lifecycle = parts.host, parts.lifecycle
+        me = view.member(parts.node_id)  # the membership's thread may have begun another run by now
+        assert me is not None, "a node receives only views that contain it"
+        parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
+        parts.tenancy.shares = self.membership.shares
+        host.kinds.install(view)
+        parts.tenancy.view_changed()
+        host.view_number = view.number
+        parts.router.routes.view_changed(view.number)
+        host.release_moved()
+        parts.registry.install(view)
+        lifecycle.supervisors.view_changed()
+        if me.leaving and not host.is_leaving:  # the node's credential has expired
+            host.release_spawned()
+        parts.store.view_changed()
+        host.view_installed()
+        parts.peers.install(view)
+        lifecycle.watchers.view_changed(view)
+        lifecycle.watched.view_changed(view)
+        lifecycle.handover.view_changed(view)
+
+    def _fence(self, me: Member) -> None:
+        """End this run of the node: its activations stop, and their pending effects are dropped."""
+        parts = self._parts
+        if parts.host.ended is not None:
+            return
+        parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
+        parts.lifecycle.handover.fenced()
+        parts.host.fence()
+        parts.lifecycle.watchers.fenced()
+        parts.lifecycle.watched.fenced()
+        parts.registry.fenced()
+        parts.router.routes.fenced()
+        parts.router.sink.give_up()
+        for link in [*parts.peers.links.values(), *parts.gateway.links]:
+            link.give_up()
+        parts.vigil.fenced()
+        parts.gate.passed()
+        parts.vigil.leased()
+
+    def _lease_changed(self, is_serving: bool) -> None:
+        me = self.membership.me
+        self._on_event(LeaseRegained(me) if is_serving else LeaseLost(me))
+
+    def _announce_store(self, store_id: str) -> None:
+        if store_id != self.membership.me.store:
+            self.membership.update(store=store_id)
