@@ -13,7 +13,7 @@ STORY ?= usual
 SECONDS ?= 60
 
 .DEFAULT_GOAL := check
-.PHONY: setup demo test check lint coverage format bench peers hostile chaos simulate fuzz wheel
+.PHONY: setup demo test test-all check lint coverage format bench peers hostile chaos simulate fuzz wheel
 
 setup: .venv/dev
 
@@ -21,6 +21,9 @@ demo: .venv/runtime
 	$(BIN)/python examples/census.py $(ARGS)
 
 test: .venv/dev
+	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
+
+test-all: .venv/dev
 	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal $(ARGS)
 
 check: lint coverage

@@ -8,7 +8,8 @@ from packaging.requirements import Requirement
 
 project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
 extras = project["optional-dependencies"]
-for line in project["dependencies"] + [line for name in sorted(extras) if name != "dev" for line in extras[name]]:
+runtime_extras = sorted(extras.keys() - {"test", "dev"})
+for line in project["dependencies"] + [line for name in runtime_extras for line in extras[name]]:
     needed = Requirement(line)
     if needed.marker is None or needed.marker.evaluate():
         floors = [clause.version for clause in needed.specifier if clause.operator == ">="]
