@@ -1,10 +1,9 @@
-"""One node's whole part in the membership protocol: SWIM, agreement, hand-off and contacts together.
+"""One node's complete membership protocol: SWIM, agreement, hand-off and contacts. No I/O.
 
-A pure core made of four. It passes on what one of them learns to the others: what SWIM believes is
-what agreement proposes by, a view is what partitions are handed over by, deaths become addresses to
-dial again, and a run that is over goes on as a new incarnation in all of them. What a node says to
-itself never leaves it. A shell (`driver`, or a test in virtual time) brings messages and time in and
-carries effects out.
+`Participant` connects the four state machines. SWIM claims drive view proposals, views drive partition hand-off, dead
+members' addresses become contacts to retry, and after a self-fence all continue with the new incarnation. Messages to
+the node itself are delivered internally. The caller (`driver.py`, or a test in virtual time) supplies messages and the
+time, and carries out the returned effects.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ _SWIM_ONLY = DatagramMessage | Exchange | Refused
 
 
 class Participant:
-    """The protocol, as one node takes part in it."""
+    """One node's membership protocol, as a state machine that returns effects."""
 
     def __init__(
         self,
@@ -87,31 +86,31 @@ class Participant:
 
     @property
     def me(self) -> Member:
-        """This node's record as it wants to be seen."""
+        """This node's latest member record, which the view may not contain yet."""
         return self._agreement.me
 
     @property
     def view(self) -> View | None:
-        """The view in force here, or that of the run before as long as there is no other."""
+        """The current view. After a self-fence, the previous run's view remains until a new one is installed."""
         return self._agreement.view
 
     @property
     def sender(self) -> Claim:
-        """What goes into the envelope of everything that is sent."""
+        """The sender claim for outgoing envelopes."""
         return self._swim.me
 
     @property
     def shares(self) -> Mapping[str, Share]:
-        """What of each class may run here."""
+        """The partition table of each class or group."""
         return self._handoff.shares
 
     def outlook(self, now: float) -> Outlook:
-        """Return whom this node knows, and what it waits for if it does not serve."""
+        """Return the last known view and, if this node is not serving, the reason."""
         return self._agreement.outlook(now)
 
     @property
     def watched(self) -> list[Member]:
-        """The members to which a connection must be kept, so that its end may prove their death."""
+        """The members that this node must stay connected to, because a closed connection can prove their death."""
         view = self.view
         if view is None or all(voter.identity != self._who for voter in voters_of(view)):
             return []
@@ -120,13 +119,13 @@ class Participant:
     # Messages
 
     def receive(self, envelope: Envelope, now: float, *, by_tcp: bool, dialled: str | None = None) -> list[Effect]:
-        """React to a message.
+        """Handle a received message.
 
         Args:
-            envelope: What was said, and by whom.
-            now: The present.
-            by_tcp: Which way it came. What only a connection can vouch for is not taken from a datagram.
-            dialled: The address by which this node reached the sender, if it did.
+            envelope: The message and its sender.
+            now: Current time in seconds.
+            by_tcp: Whether the message came over TCP. Messages that need an authenticated sender are dropped otherwise.
+            dialled: The address that this node connected to, if the connection is outgoing.
         """
         message, sender = envelope.message, envelope.sender
         if self._has_ended or (not by_tcp and not isinstance(message, DatagramMessage)):
@@ -139,7 +138,7 @@ class Participant:
             return []
         self._contests.heard(sender.identity, now)
         if sender.id == self.me.id:
-            # A seed that names this very node: the answer tells the dialling end so.
+            # A seed address points to this node. The reply lets the connecting side detect that.
             is_own = by_tcp and message == Exchange(True)
             return [Send(sender.address, Exchange(False))] if is_own else []
         if isinstance(message, Exchange):
@@ -151,18 +150,18 @@ class Participant:
         return self._digest(effects, now)
 
     def objection(self, envelope: Envelope, key: bytes, now: float) -> list[Effect] | None:
-        """Say what stands against a message from whoever proved `key`, and may speak for the sender.
+        """Check whether a peer that authenticated with `key` may send as the envelope's sender.
 
-        The view pins each member's key. Somebody else is taken for the node only as a later run of it, and
-        only when no connection to the one that the view names is open here. Where several runs have one key, as with
-        a certificate's file or without TLS, only who is at the same address is the same process.
+        The view pins each member's key and address. The address matters because processes can share a key (a
+        certificate file, or no TLS). A different process is accepted only as a later run of the node, and only when
+        this node has no open connection to the run in the view.
 
         Returns:
-            None if the message may be received; else what is to be done about it.
+            None if the message may be received, otherwise the effects of rejecting it.
         """
         sender, message = envelope.sender, envelope.message
         if sender.id == self.me.id:
-            return None  # nothing that it says is believed, but that it is there has to be known
+            return None  # `receive` does not trust the content, but must learn of the duplicate id
         shown = message.member.key if isinstance(message, Hello | Apply) else key
         held = self.view.member(sender.id) if self.view is not None else None
         is_member = held is None or (held.key, held.address) == (key, sender.address)
@@ -181,88 +180,88 @@ class Participant:
         return sender.incarnation > held.incarnation and not self._agreement.evidence.is_connected(held.identity)
 
     def persisted(self, then: Iterable[Send], now: float) -> list[Effect]:
-        """A record is on disk: what had to wait for it may be said."""
+        """Release the messages that waited for a record, now that the record is on disk."""
         return self._digest([*then], now)
 
     @property
     def record(self) -> Record:
-        """What this node has to find again after a restart, as it is now."""
+        """The current state that must survive a restart."""
         return self._agreement.record
 
     def unwritten(self, written: Record | None, now: float) -> list[Effect]:
-        """Nothing could be written since that record: what waited for it is not said."""
+        """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent."""
         self._agreement.unwritten(written)
         return self._digest([], now)
 
-    # What connections do
+    # Connection events
 
     def connected(self, who: Identity, address: str, now: float) -> list[Effect]:
-        """A connection that this node dialled is answered by this run of a node."""
+        """Handle an outgoing connection that the run `who` has accepted."""
         effects = self._agreement.answered(address, who, now)
         if who != self._who:
             self._agreement.evidence.connected(who, address)
         return self._digest(effects, now)
 
     def ended(self, who: Identity, now: float, *, by_peer: bool) -> list[Effect]:
-        """Such a connection is over; `by_peer`: it was the other end, or its kernel, that closed it."""
+        """Handle the end of an outgoing connection. `by_peer` means that the peer or its kernel closed it."""
         self._agreement.evidence.ended(who, now, by_peer=by_peer)
         return self._digest([], now)
 
     def refused(self, address: str, now: float) -> list[Effect]:
-        """A connection to the address was refused."""
+        """Handle a refused connection to `address`."""
         return self._digest([*self._swim.refused(address, now), *self._agreement.refused(address, now)], now)
 
     def disconnected(self, identity: Identity, now: float) -> list[Effect]:
-        """A connection with this run of a node was lost; it had proved to be its own."""
+        """Handle the loss of an authenticated connection with a run."""
         return self._digest(self._swim.disconnected(identity, now), now)
 
     def send_failed(self) -> None:
-        """This machine could not send a datagram."""
+        """Record that this machine failed to send a datagram."""
         self._swim.send_failed()
 
-    # What discovery and the application do
+    # Events from discovery and the application
 
     def found(self, address: str, now: float) -> None:
-        """Discovery shows somebody at the address."""
+        """Add an address that a discovery source reports."""
         self._contacts.found(address, now)
 
     def gone(self, address: str) -> None:
-        """Discovery shows nobody there any more."""
+        """Remove an address that a discovery source no longer reports."""
         self._contacts.gone(address)
 
     def change(self, me: Member, now: float) -> list[Effect]:
-        """This node's record is another one from now on; the run stays the same."""
+        """Update this node's member record, keeping its incarnation."""
         return self._digest(self._agreement.change(me, now), now)
 
     def reshare(self, now: float) -> list[Effect]:
-        """Look again at what the view gives to this node: there are more classes."""
+        """Recompute this node's partitions under the current view, after classes were added."""
         view = self.view
         if view is None or self._handoff.is_fenced:
             return []
         return self._digest(self._handoff.install(view, self._who, now), now)
 
     def emptied(self, now: float) -> list[Effect]:
-        """Something of a draining partition has ended."""
+        """Recheck the draining partitions after an activation in one of them has ended."""
         return self._digest(self._handoff.emptied(now), now)
 
     def release(self, now: float) -> list[Effect]:
-        """Give the lease up for good: nothing acts here any more."""
+        """Release the lease permanently. All actors on this node must have stopped."""
         return self._digest(self._agreement.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
-        """Forget the lineage and start over; see `Agreement.dissolve`."""
+        """Abandon the lineage and start over; see `Agreement.dissolve`."""
         return self._digest(self._agreement.dissolve(why, now), now)
 
     def leave(self, now: float) -> list[Effect]:
-        """Say goodbye; nothing more is to be asked of this participant."""
+        """Announce that this node has left. Do not use the participant afterwards."""
         if self._has_ended:
-            return []  # a goodbye would be taken for that of the process that stays
+            return []  # peers would attribute the announcement to the surviving process with this id
         return [*self.release(now), *self._swim.leave()]
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[Effect]:
-        """Do all that is due at `now`."""
+        """Run the timers that are due at `now`."""
         if self._has_ended:
             return []
         effects = self._digest([*self._outlive_rumours(now), *self._namesake.tick(now)], now)
@@ -284,7 +283,7 @@ class Participant:
         )
 
     def stats(self) -> dict[str, int | float]:
-        """Return the counts of the protocol, by name."""
+        """Return the protocol's counters and gauges, by name."""
         claims = self._swim.claims()
         council = self._agreement.council
         return {
@@ -302,26 +301,26 @@ class Participant:
             "proven_dead": len(self._agreement.evidence.proven),
         }
 
-    # Others with this node's id
+    # Other processes with this node's id
 
     def _is_own(self, sender: Claim) -> bool:
-        """Return whether this very process has said it, maybe as an earlier run."""
+        """Return whether the sender is this process, possibly as an earlier run."""
         return sender.id == self.me.id and sender.address == self.me.address and sender.incarnation in self._runs
 
     def _look_for_namesakes(self, claims: Iterable[Claim], now: float) -> None:
-        """Look where others hear somebody under this node's id; mostly it is where its last process was."""
+        """Record claims that place this node's id at another address, usually that of its previous process."""
         for claim in claims:
             if claim.id == self.me.id and claim.address != self.me.address and not claim.status.is_final:
                 self._namesake.hear_of(claim, now)
 
     def _meet_namesake(self, message: Message, sender: Claim, now: float) -> list[Effect]:
-        """Another process speaks under this node's id: one of the two has to end."""
+        """Handle a message from another process with this node's id. One of the two must stop."""
         effects: list[Effect] = []
         if self._namesake.hear(sender, message if isinstance(message, Meet) else None, now):
             what = "another process has this node's id, and is refused: their data_dir is a copy, or is mounted twice"
             effects.append(Warn(what, self.me.id, sender.address))
         if sender.incarnation == self.me.incarnation and sender.address < self.me.address:
-            # Started in the same millisecond: nobody could tell them apart, not even once one has ended.
+            # Both started in the same millisecond, so peers could never tell them apart without a new incarnation.
             effects += self._outlive(sender, now)
         mine = self._agreement.standing(now)
         if self._namesake.outranks(self._swim.me, mine, now):
@@ -334,7 +333,7 @@ class Participant:
         return effects
 
     def _outlive_rumours(self, now: float) -> list[Effect]:
-        """Go on as a later run than one of which others tell, and which is not there."""
+        """Move to a higher incarnation if peers report a later run of this node that does not reply."""
         past = self._namesake.unfounded(now)
         return self._outlive(past, now) if past is not None and past.incarnation > self.me.incarnation else []
 
@@ -342,7 +341,7 @@ class Participant:
         why = "a later run of this node is known to the others: its clock was set back, or its id is used twice"
         return self._agreement.start_over(why, now, after=claim.incarnation)
 
-    # Plumbing
+    # Helpers
 
     def _hear(self, message: Message, sender: Claim, now: float) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
@@ -351,8 +350,8 @@ class Participant:
         return self._agreement.receive(message, sender, now)
 
     def _digest(self, effects: Sequence[Effect | HandoffEffect], now: float) -> list[Effect]:
-        """Pass news between the cores; return what is for the shell."""
-        # No word of those who are out is waited for; known here before anything is opened.
+        """Route effects between the state machines; return the effects that the driver must carry out."""
+        # Update the dead and released runs first, because the hand-off opens partitions without waiting for them.
         excused = self._handoff.excuse(self._agreement.excused)
         if not (effects or excused):
             return []
@@ -393,7 +392,7 @@ class Participant:
         return outward
 
     def _handed_over(self, effects: Iterable[Effect | HandoffEffect]) -> list[Effect]:
-        """Return them with the words of the hand-off as what is to be sent."""
+        """Return the effects with each hand-off `Tell` converted to a `Send`."""
         return [
             Send(effect.member.address, effect.message) if isinstance(effect, Tell) else effect for effect in effects
         ]
@@ -401,7 +400,7 @@ class Participant:
     def _on_change(self, claim: Claim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
             if claim.address == self.me.address:
-                return self._outlive(claim, now)  # nobody else can be there
+                return self._outlive(claim, now)  # no other process can be at this node's address
             self._namesake.hear_of(claim, now)
             return []
         if claim.status is Status.DEAD:

@@ -1,1 +1,1 @@
-"""Which views are in force, and until when a node may act under them: voting and leases."""
+"""Consensus on membership views (Paxos), and the leases that let a node act under a view. No I/O."""

@@ -1,19 +1,19 @@
-"""Which views a node follows, and until when it may act under them. A pure core.
+"""Entry point of view agreement: moves a node into and out of lineages. No I/O.
 
-A node is either on its way into a lineage (`applicant`) or takes part in one (`council`).
-What is decided here is how it passes from the one to the other:
+A *view* is a numbered list of members. A *lineage* is a chain of views, each decided by the voters of the previous one.
+A *run* is one incarnation of a node, identified by `(id, incarnation)`.
 
-* It is born into a lineage, or founds one, whose name is the time of its birth and chance,
-  so that lower means older.
-* When its part in a lineage is over (left out of a view, no quorum left for good, a fork), it
-  fences itself and goes on as a new incarnation.
-* When two lineages of one cluster meet, one of them *dissolves*, node by node: the one that
-  does not serve, or else the smaller, or else the younger. To those who stay this is a
-  crash with proof. It needs no agreement, and sizes may be stale; then both may move, and
-  it still ends in one.
+A node is either looking for a lineage (`joining.py`) or takes part in one (`lineage.py`). The transitions are:
 
-Whoever drives this sends what it says to the addresses given. A message to the node's own
-address is a local call. `now` is one clock that also counts while the machine sleeps.
+* The node joins a lineage or founds one. A lineage's name starts with its creation time, so a lower name is older.
+* When the node cannot continue (removed from the view, quorum lost permanently, a fork), it fences itself and continues
+  as a new incarnation.
+* When two lineages of one cluster meet, one *dissolves* node by node: the lineage that is not serving, otherwise the
+  smaller, otherwise the younger. The remaining members see each departure as a proven crash. This needs no consensus.
+  With stale sizes nodes may move both ways, but they still end up in one lineage.
+
+The caller carries out the returned effects, and delivers a message to the node's own address as a local call. `now`
+must come from one clock that keeps counting while the machine is suspended.
 
 References:
     Lamport. "Paxos Made Simple". 2001.
@@ -65,18 +65,18 @@ __all__ = ["Agreement", "new_lineage"]
 _NOBODY: frozenset[Identity] = frozenset()
 
 _IDLE_LEASES = 3
-"""A node that has not served for so many lease lengths moves to a lineage that does."""
+"""Lease durations without a lease after which a node moves to a serving lineage."""
 
 _CHANCE_BITS = 80
 
 
 def new_lineage(born_ms: int, rng: random.Random) -> str:
-    """Return the name of a lineage: 48 bits of birth time and 80 of chance, in hexadecimal."""
+    """Return a new lineage name: 48 bits of creation time and 80 random bits, in hexadecimal."""
     return f"{born_ms % (1 << 48):012x}{rng.getrandbits(_CHANCE_BITS):020x}"
 
 
 class Agreement:
-    """One node's part in agreeing on views and leases."""
+    """One node's state machine for agreeing on views and leases."""
 
     def __init__(
         self,
@@ -90,17 +90,17 @@ class Agreement:
         record: Record | None = None,
         trusts_refusal: bool = True,
     ) -> None:
-        """Look for a lineage, or go back to the one of `record`.
+        """Start looking for a lineage, or resume the lineage stored in `record`.
 
         Args:
-            me: This node's record; its incarnation is above that of `record`, and on disk.
-            profile: The protocol's numbers.
-            rng: Where chance comes from.
-            now: Seconds.
-            founding: Whether this node may found a lineage, and when; None: after one window.
-            charter: What all members must have in common; its bound of the clocks' drift is taken from `profile`.
-            record: What was found on disk; None if there is nothing.
-            trusts_refusal: Whether refused connections prove a death.
+            me: This node. Its incarnation must be higher than that of `record`, and already on disk.
+            profile: The protocol's timing parameters.
+            rng: Source of randomness.
+            now: Current time in seconds.
+            founding: Whether and when this node may found a lineage; by default after one discovery window.
+            charter: Settings that all members must share. The clock drift bound is taken from `profile`.
+            record: The voter record read from disk, if any.
+            trusts_refusal: Whether refused connections count as proof of death.
         """
         self.me = me
         self.view: View | None = None
@@ -126,30 +126,30 @@ class Agreement:
         else:
             self._seek(now)
 
-    # What it is
+    # State
 
     @property
     def lineage(self) -> str | None:
-        """The lineage that this node belongs to or applies to."""
+        """The name of the lineage that this node belongs to or is applying to."""
         if self._council is not None:
             return self._council.view.lineage
         return self._applicant.lineage if self._applicant is not None else None
 
     @property
     def council(self) -> Council | None:
-        """This node's part in a lineage, if it has one."""
+        """This node's state in its lineage, or None while it is joining."""
         return self._council
 
     def is_serving(self, now: float) -> bool:
-        """Return whether this node may act under the view in force."""
+        """Return whether this node may act under the current view."""
         return self._council is not None and self._council.is_serving(now)
 
     def standing(self, now: float) -> Meet | None:
-        """Return how this node's lineage stands; None if it belongs to none."""
+        """Return a `Meet` reply that describes this node's lineage, or None if it has none."""
         return self._council.meet(now, is_reply=True) if self._council is not None else None
 
     def outlook(self, now: float) -> Outlook:
-        """Return whom this node knows, and what it waits for if it does not serve."""
+        """Return the last known view and, if this node is not serving, the reason."""
         if self._council is not None:
             return self._council.outlook(now)
         assert self._applicant is not None, "a node looks for a lineage or has one"
@@ -157,26 +157,26 @@ class Agreement:
 
     @property
     def excused(self) -> frozenset[Identity]:
-        """Runs that are proven dead or have released their lease: nobody need wait for their word."""
+        """Runs that need not be waited for, because they are proven dead or have released their lease."""
         released = self._council.released if self._council is not None else _NOBODY
         return released | self.evidence.proven.keys() if self.evidence.proven else released
 
     @property
     def record(self) -> Record:
-        """What this node has to find again after a restart, as it is now."""
+        """The current state that must survive a restart."""
         if self._council is not None:
             return self._council.polls.voter.record(self.me.incarnation)
         return Record(self.me.incarnation)
 
-    # What happens
+    # Events
 
     def unwritten(self, written: Record | None) -> None:
-        """Nothing could be written since that record, so nothing that waited for it was said."""
+        """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent."""
         if self._council is not None:
             self._council.polls.voter.take_back(written)
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
-        """Take over what SWIM believes of all nodes."""
+        """Replace the known SWIM claims about all nodes."""
         self._claims = tuple(claims)
         if self._applicant is not None:
             self._applicant.meet_peers(self._peers(), now)
@@ -185,7 +185,7 @@ class Agreement:
         return []
 
     def change(self, me: Member, now: float) -> list[Effect]:
-        """This node's record is another one from now on; the run stays the same."""
+        """Update this node's member record, keeping its incarnation."""
         self.me = replace(me, incarnation=self.me.incarnation)
         if self._applicant is not None:
             self._applicant.me = self.me
@@ -194,7 +194,7 @@ class Agreement:
         return []
 
     def release(self, now: float) -> list[Effect]:
-        """Give the lease up for good and wait to be let go; ends with `Depart`."""
+        """Release the lease permanently and ask to be removed from the view. The last effect will be `Depart`."""
         if self._has_departed:
             return []
         if self._council is None:
@@ -202,10 +202,10 @@ class Agreement:
         return self._conclude(self._council.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
-        """Forget the lineage, whatever it may still decide, and start over as a new run.
+        """Abandon the lineage and start over as a new run.
 
-        An operator's last resort when a quorum is lost: what the others of it do is not known. Who only waits to be
-        let into one, or for others to begin with, waits for them no more.
+        This is an operator's last resort after quorum loss: the other members may still be running and deciding views.
+        A node that is still joining stops waiting for its target lineage and for the expected nodes.
         """
         if self._council is None:
             if self._applicant is not None:
@@ -215,10 +215,9 @@ class Agreement:
         return self._conclude([], now)
 
     def start_over(self, why: str, now: float, *, after: int = 0) -> list[Effect]:
-        """End this run, because it cannot go on, and come back as one with an incarnation after this.
+        """End this run and continue with an incarnation higher than `after`.
 
-        The new run applies where the old one was a member. To the others this is a crash with
-        proof.
+        The new run applies to the same lineage. The other members see a proven crash.
         """
         self._first_incarnation = max(self._first_incarnation, after + 1)
         if self._council is None:
@@ -227,18 +226,18 @@ class Agreement:
         return self._conclude([], now)
 
     def refused(self, address: str, now: float) -> list[Effect]:
-        """A fresh connection to the address was refused."""
+        """Handle a refused connection to `address`."""
         return self._accuse(self.evidence.refused(address, now))
 
     def answered(self, address: str, by: Identity, now: float) -> list[Effect]:
-        """A fresh connection to the address was answered by this run."""
+        """Handle a new connection to `address` that the run `by` accepted."""
         return self._accuse(self.evidence.answered(address, by, now))
 
     def _accuse(self, accused: list[Identity]) -> list[Effect]:
         return self._council.accuse(accused) if self._council is not None else []
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
-        """React to a message; `sender` says who speaks, as the transport has authenticated it."""
+        """Handle a message from `sender`, which the transport has authenticated."""
         if self._has_departed:
             return []
         self.evidence.heard(sender.identity, now)
@@ -263,10 +262,10 @@ class Agreement:
             case _:
                 return self._answer_foreign(message, sender, now)
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[Effect]:
-        """Do all that is due at `now`."""
+        """Run the timers that are due at `now`."""
         if self._has_departed:
             return []
         effects = self.evidence.tick(now)
@@ -290,7 +289,7 @@ class Agreement:
         assert self._council is not None, "a node looks for a lineage or has one"
         return min(self.evidence.next_deadline(), self._council.next_deadline(now), self._meet_at)
 
-    # Into a lineage
+    # Entering a lineage
 
     def _seek(self, now: float) -> Applicant:
         self._council = None
@@ -305,7 +304,7 @@ class Agreement:
         return self._enter((View(lineage, 1, (self.me,), round(self._profile.lease * 1000)),), now)
 
     def _on_decided(self, views: tuple[View, ...], now: float) -> list[Effect]:
-        """Enter, if the latest view holds this very run."""
+        """Enter the lineage if the latest view contains this run."""
         held = views[-1].member(self.me.id) if views else None
         if held is None or held.identity != self.me.identity:
             return []
@@ -319,10 +318,10 @@ class Agreement:
         self._meet_at = now + self._profile.renewal
         return [*self._council.begin(now), *self._council.believe(self._claims, now)]
 
-    # Out of a lineage
+    # Leaving a lineage
 
     def _conclude(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Tell the application what has changed, and leave a lineage whose part here is over."""
+        """Add membership events for installed views, then depart or start over if this run has ended."""
         outward: list[Effect] = []
         for effect in effects:
             outward.append(effect)
@@ -346,7 +345,7 @@ class Agreement:
         return [*events, ViewChanged(view)]
 
     def _start_over(self, why: str, now: float) -> list[Effect]:
-        """Fence this run and look for a lineage as another one; the last one is tried first."""
+        """Fence this run and look for a lineage as a new run, trying the previous lineage first if allowed."""
         assert self._council is not None, "only who belongs to a lineage can leave it"
         left = self._council.view
         if self._council.is_welcome_back:
@@ -356,7 +355,7 @@ class Agreement:
     def _go_on_anew(
         self, why: str, now: float, lineage: str | None = None, voters: tuple[str, ...] = ()
     ) -> list[Effect]:
-        """End this run; go on as another one, which applies to that lineage or looks for one."""
+        """Fence this run and start a new one, which applies to `lineage` or, without one, searches."""
         age_ms = int((now - self._started_at) * 1000)
         incarnation = max(self.me.incarnation + 1, self._first_incarnation + age_ms)
         self.me = replace(self.me, incarnation=incarnation)
@@ -367,7 +366,7 @@ class Agreement:
         effects: list[Effect] = [LeaseUntil(float("-inf")), SelfFence(why, self.me)]
         words = [effect for effect in applicant.tick(now) if isinstance(effect, Send)]
         if self.me.has_record:
-            # Not a word as the new run before it is on disk that there has been one.
+            # The new incarnation must be on disk before any message carries it.
             return [*effects, Persist(Record(incarnation), tuple(words))]
         return [*effects, *words]
 
@@ -375,10 +374,10 @@ class Agreement:
         self._has_departed = True
         return [LeaseUntil(float("-inf")), Depart()]
 
-    # Strangers
+    # Nodes outside the view
 
     def _peers(self) -> list[str]:
-        """Return where others than this node are heard, by all that SWIM believes alive."""
+        """Return the addresses of the other nodes that SWIM considers alive."""
         return [claim.address for claim in self._claims if claim.id != self.me.id and not claim.status.is_final]
 
     def _on_hello(self, hello: Hello, sender: Claim, now: float) -> list[Effect]:
@@ -402,7 +401,7 @@ class Agreement:
         assert council is not None, "a node looks for a lineage or has one"
         mine = council.view
         if meet.lineage == mine.lineage:
-            # A record may be so old that nobody of its view is left, and the lineage lives on.
+            # The lineage may have moved so far past a stored view that none of that view's members remain.
             return [Send(sender.address, Fetch(mine.lineage, mine.number))] if meet.number > mine.number else []
         if meet.is_serving and (
             council.unserved(now) >= _IDLE_LEASES * self._profile.lease
@@ -417,17 +416,17 @@ class Agreement:
         return [] if meet.is_reply else [Send(sender.address, council.meet(now, is_reply=True))]
 
     def _answer_foreign(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
-        """Answer a word of a lineage that this node does not belong to."""
+        """Answer a message for a lineage that this node does not belong to."""
         effects: list[Effect] = []
         if isinstance(message, Renew | Apply):
-            # An application is answered too: its sender counts on this voter's record.
+            # An applicant needs the answer too: it may be waiting for this node's vote.
             effects.append(Send(sender.address, NotRenewed(message.lineage, message.number, Denial.LEFT)))
         if self._council is not None:
             effects.append(Send(sender.address, self._council.meet(now, is_reply=False)))
         return effects
 
     def _meet_strangers(self, now: float) -> list[Effect]:
-        """Tell those who are heard of and not in the view which lineage this is."""
+        """Announce this lineage to live nodes that are not in the view."""
         assert self._council is not None, "only who has a lineage can present it"
         self._meet_at = now + 2 * self._profile.renewal
         known = {member.id for member in self._council.view.members}

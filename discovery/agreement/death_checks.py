@@ -1,8 +1,8 @@
-"""Those who are said to be dead are asked. A pure core.
+"""Double-checks another node's report that a member is dead. No I/O.
 
-Whoever gathers proof asks the voters first, and a ballot that rests on proof shows it to
-them. A voter that still has a connection to the accused asks it on the spot: if it answers
-in time, the voter objects. Until then the ballot's question waits here.
+A voter learns of a death from a `Proof` message or from the `dead` field of a ballot. If the voter is still connected
+to the accused member, it probes the member at once, and objects if a reply arrives in time. The ballot's request is
+held here until the reply or the timeout.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ..profile import Profile
 __all__ = ["Objections"]
 
 _ANSWERS_EXPECTED = 1.0
-"""Seconds for which an accuser is told that the accused has answered."""
+"""Seconds during which an accused member's reply is forwarded to the accuser."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,31 +28,31 @@ class _Question:
 
 
 class Objections:
-    """The accused that one node has asked, and what waits for their answers."""
+    """Pending probes of members reported dead, and the requests that wait for the results."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start with nobody accused."""
+        """Start with no pending probes."""
         self._profile = profile
         self._accusers: dict[tuple[Identity, str], float] = {}
         self._questions: list[_Question] = []
 
     def clear(self) -> None:
-        """Forget all: another view is in force."""
+        """Drop all pending probes and requests; called when a view is installed."""
         self._accusers.clear()
         self._questions.clear()
 
     def ask(self, who: Identity, at: str, lineage: str, accuser: str, now: float) -> list[Effect]:
-        """Ask the accused, on behalf of an accuser who is heard at that address."""
+        """Probe the run `who` at address `at`, on behalf of the node at address `accuser`."""
         self._accusers[who, accuser] = now + _ANSWERS_EXPECTED
         return [Send(at, Proof(lineage, who))]
 
     def hold(self, message: Prepare | Accept, address: str, asked: dict[Identity, str], now: float) -> list[Effect]:
-        """Let a ballot's question wait for the answers of those that it holds for dead."""
+        """Hold a ballot's request and probe the runs in `asked`, which the ballot lists as dead."""
         self._questions.append(_Question(message, address, now + self._profile.probe_timeout))
         return [Send(at, Proof(message.lineage, who)) for who, at in sorted(asked.items())]
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
-        """Pass the accused's own word on, and refuse the ballots that hold it for dead."""
+        """Forward a run's `Alive` to its accusers, and reject the ballots that list the run as dead."""
         effects: list[Effect] = []
         for (who, accuser), until in sorted(self._accusers.items()):
             if who == message.who:
@@ -68,11 +68,11 @@ class Objections:
         return effects
 
     def unanswered(self, now: float) -> list[tuple[Prepare | Accept, str]]:
-        """Return the ballots' questions, with their senders' addresses, that nobody has answered in time."""
+        """Remove and return the held requests whose probes timed out, each with its sender's address."""
         due = [question for question in self._questions if now >= question.until]
         self._questions = [question for question in self._questions if now < question.until]
         return [(question.message, question.address) for question in due]
 
     def next_deadline(self) -> float:
-        """Return when `unanswered` may have something."""
+        """Return when the next held request times out."""
         return min((question.until for question in self._questions), default=float("inf"))

@@ -1,24 +1,20 @@
-"""Proof that a run of a node can never act again, gathered from what connections do. A pure core.
+"""Derives proof that a run of a node is dead from connection events. No I/O.
 
-A process that dies has its sockets closed by the kernel, and new connections to it are
-refused: that is evidence, where silence is none. A run is *proven* dead when one of these
-holds, and from then on until somebody says `Alive`:
+When a process dies, the kernel closes its sockets and refuses new connections. Unlike silence, this is evidence of
+death. A run is *proven* dead in either of two cases, until an `Alive` message withdraws the proof:
 
-* it spoke as a newer run of the same node, under the same key and at the same address: a node
-  fences its old run before it does so. (One key may be in several processes: that of a
-  certificate's file, or the empty one without TLS);
-* the connection that this node had dialled to it was ended by the peer, a fresh connection
-  to the same address was refused (or answered by another run), nothing was heard from it
-  since, and no voter objected within a moment.
+* A newer run of the node sent a message with the same key and from the same address. A node always fences its old run
+  first. The key alone is not enough: processes may share a certificate file, and without TLS the key is empty.
+* The peer closed this node's outgoing connection, a new connection to the same address was refused (or accepted by
+  another run), no message from the run has arrived since, and no voter objected within a short window.
 
-A word that is heard after the connection ended may have been under way, or may show that the
-refusal came from something in between. So the case starts over: the address has to refuse
-again, at once if the word came within a moment of the end, else after a lease's length of
-silence.
+A message that arrives after the connection closed may have been in flight, or may show that a middlebox sent the
+refusal. The address must then refuse another connection: immediately if the message closely followed the close,
+otherwise after one lease duration of silence.
 
-The other half of the bargain is the dying node's: it fences first, and closes its sockets
-last. What fools this: a firewall that answers with resets for a live node, a port mapping
-removed under a running container, an address that is not the node's own.
+The proof relies on a stopping node fencing itself before it closes its sockets. False proofs can come from a firewall
+that sends resets for a live node, a port mapping removed from a running container, or an advertised address that is not
+the node's own.
 
 References:
     docs of the protocol: "Refused proof".
@@ -36,20 +32,20 @@ __all__ = ["Evidence", "is_same_process"]
 
 _TRIES = 3
 _TRY_PAUSE = 0.2
-"""Seconds between the first few fresh connections; then a lease's length."""
+"""Seconds between the first `_TRIES` connection attempts. Later attempts are one lease duration apart."""
 
 _OBJECTION_WINDOW = 0.05
-"""Seconds, at least, in which voters may object."""
+"""Minimum seconds that voters have to object."""
 
 _UNDER_WAY = 0.01
-"""Seconds for which words may arrive after the end of a connection: they come by other ways than it does."""
+"""Seconds after a connection closes during which messages may still be in flight on other sockets."""
 
 _REMEMBERED = 60.0
-"""Seconds for which proof is kept of runs that are in no view here."""
+"""Seconds to keep the proof for a run that is not in the current view."""
 
 
 def is_same_process(newer: Member, member: Member) -> bool:
-    """Return whether this is a newer run in the process of that member, which has fenced its old run before."""
+    """Return whether `newer` is a later run in the process of `member`, which implies that `member` is fenced."""
     return (
         newer.id == member.id
         and newer.incarnation > member.incarnation
@@ -59,7 +55,7 @@ def is_same_process(newer: Member, member: Member) -> bool:
 
 @dataclass(slots=True)
 class _Case:
-    """A run whose connection was ended by the peer."""
+    """A proof in progress, for a run that closed its connection."""
 
     address: str
     since: float
@@ -70,10 +66,10 @@ class _Case:
 
 
 class Evidence:
-    """What one node knows of the deaths of others."""
+    """One node's completed and pending proofs that other runs are dead."""
 
     def __init__(self, profile: Profile, *, trusts_refusal: bool) -> None:
-        """Start knowing nothing; without `trusts_refusal` ended connections prove nothing."""
+        """Start with no proofs. Closed and refused connections count only with `trusts_refusal`."""
         self.proven: dict[Identity, float] = {}
         self._profile = profile
         self._trusts_refusal = trusts_refusal
@@ -83,26 +79,26 @@ class Evidence:
         self._kept: set[Identity] = set()
 
     def is_connected(self, who: Identity) -> bool:
-        """Return whether a connection that was dialled to this run is open."""
+        """Return whether an outgoing connection to the run is open."""
         return who in self._connected
 
-    # What connections do
+    # Connection events
 
     def connected(self, who: Identity, address: str) -> None:
-        """A connection dialled to the run's own address is open."""
+        """Record an open outgoing connection to the run's own address."""
         self._connected[who] = address
         self._ended.pop(who, None)
         self._cases.pop(who, None)
 
     def ended(self, who: Identity, now: float, *, by_peer: bool) -> None:
-        """That connection is over; `by_peer`: by its FIN or RST, and not by a time limit."""
+        """Record that the outgoing connection to the run closed; `by_peer` means by FIN or RST, not by timeout."""
         address = self._connected.pop(who, None)
         if address is not None and by_peer and self._trusts_refusal:
             self._ended[who] = address
             self._cases[who] = _Case(address, now, now, now)
 
     def refused(self, address: str, now: float) -> list[Identity]:
-        """A fresh connection was refused; return the runs that voters are to be asked about."""
+        """Record a refused connection; return the runs to report to the voters as dead."""
         accused: list[Identity] = []
         for who, case in sorted(self._cases.items()):
             if case.address == address and case.proven_at is None and now >= case.not_before:
@@ -111,39 +107,39 @@ class Evidence:
         return accused
 
     def answered(self, address: str, by: Identity, now: float) -> list[Identity]:
-        """A fresh connection was answered by this run; another one's is as good as a refusal."""
+        """Record that `by` accepted a new connection; return other runs at the address, as `refused` does."""
         case = self._cases.get(by)
         if case is not None and case.address == address:
             self._postpone(case, now, self._profile.lease)
-        # Only the other runs at that address are accused; the one that answered lives.
+        # The run that accepted the connection is alive.
         return [who for who in self.refused(address, now) if who != by]
 
     def heard(self, who: Identity, now: float) -> None:
-        """A message from this run has arrived, by whatever way."""
+        """Record a message from the run, over any transport."""
         case = self._cases.get(who)
         if case is not None:
             self._postpone(case, now, 0.0 if now < case.since + _UNDER_WAY else self._profile.lease)
 
     def replaced(self, who: Identity, now: float) -> None:
-        """A newer run of that node has spoken, under the same key."""
+        """Mark the run dead because a newer run in the same process has sent a message."""
         self._prove(who, now)
 
     def withdraw(self, who: Identity, now: float) -> None:
-        """Somebody says that the run is alive."""
+        """Withdraw or postpone the proof because the run was reported alive."""
         if self.proven.pop(who, None) is not None and who in self._ended:
-            # It may be an old word that was long under way: then the address refuses again.
+            # The report may be stale. If so, the address will refuse again.
             self._cases[who] = _Case(self._ended[who], now, now, now)
         if who in self._cases:
             self._postpone(self._cases[who], now, self._profile.lease)
 
     def believe(self, who: Identity, now: float) -> None:
-        """A proposer has proof of the run's death, and nothing here speaks against it."""
+        """Adopt a proposer's proof of the run's death, which this node has no reason to doubt."""
         self._prove(who, now)
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[Effect]:
-        """Ask for fresh connections, and conclude the cases to which nobody objected."""
+        """Request the connection attempts that are due, and complete the proofs that no voter objected to."""
         effects: list[Effect] = []
         for who, case in sorted(self._cases.items()):
             if who not in self._kept and now >= case.since + _REMEMBERED:

@@ -1,19 +1,18 @@
-"""Another process that speaks under this node's id, and which of the two has to end. A pure core.
+"""Detects another process that uses this node's id, and decides which of the two must stop. No I/O.
 
-It has a copy of this node's data_dir: by a machine's image, a backup, or a volume that is mounted twice. Two voters of
-one name could decide twice, and two members of one name own the same partitions, so one of them ends, and says why.
+Duplicates come from a copied data_dir: a machine image, a backup, or a volume mounted twice. Two voters with one id
+could decide two views, and two members with one id would own the same partitions, so one process stops with an error.
 
-* Of two that serve the one in the larger view stays. Of two that are alone it is the one that has run for longer, for
-  the other is the copy that was started later. Where a whole cluster was copied all members go by the same: by the
-  addresses of their voters, or some of each would stay.
-* Who does not serve gives way, but not at once: the other may be its own last process, which is just ending, or was cut
-  off and finds out now that it is over. Whoever was restarted rightly is let in meanwhile, and serves.
-* Where others tell of another run at another address it is asked before anything is believed: it may be such a process,
-  or one that has ended. If that was a later run, for the record was replaced by an older one, this node goes on as a
-  still later one, once it is certain that nobody answers.
+* If both serve, the process in the larger view stays. If each is alone, the older process stays, because the copy was
+  started later. Larger views of equal size are ranked by their voters' addresses, so that all members of a copied
+  cluster choose the same side.
+* A process that is not serving yields, but only after a grace period. The other process may be its predecessor, which
+  is shutting down or is just learning that it was removed. A properly restarted node is admitted during that period.
+* A run at another address that is known only from gossip is probed first, because it may have ended. If it never
+  replies and has a higher incarnation (this node's record was rolled back), this node moves to a still higher one.
 
-Each asks the other as long as it answers; the answer is an `Exchange`, and how the other's lineage stands (`Meet`).
-Releases that do not know of this answer with the former alone.
+Each process probes the other for as long as it replies. The reply is an `Exchange` plus a `Meet` that describes the
+lineage. Older releases send only the `Exchange`.
 """
 
 from __future__ import annotations
@@ -29,17 +28,17 @@ from ..profile import Profile
 __all__ = ["Namesake"]
 
 _PATIENCE_LEASES = 3
-"""Lease lengths for which who does not serve waits for the other to end, and for an answer of one that is told of."""
+"""Grace period, in lease durations, for the duplicate to stop or for a reported run to reply."""
 
 
 def _rank(standing: Meet) -> tuple[int, tuple[str, ...]]:
-    """Return what all members of a view have in common; the lower stays."""
+    """Return a sort key that is equal for all members of a view. The side with the lower key stays."""
     return -standing.size, standing.voters if standing.size > 1 else ()
 
 
 @dataclass(slots=True)
 class _Other:
-    """The other process, as it was heard last."""
+    """The last known state of the duplicate process."""
 
     claim: Claim
     since: float
@@ -48,10 +47,10 @@ class _Other:
 
 
 class Namesake:
-    """What one node knows of another process that has its id."""
+    """Tracks another process that uses this node's id."""
 
     def __init__(self, profile: Profile) -> None:
-        """Know of none."""
+        """Start with no known duplicate."""
         self._patience = _PATIENCE_LEASES * profile.lease
         self._pause = profile.lease / 2
         self._other: _Other | None = None
@@ -59,7 +58,7 @@ class Namesake:
         self._ask_at = float("inf")
 
     def hear(self, claim: Claim, standing: Meet | None, now: float) -> bool:
-        """The other one has spoken, by a connection; return whether it is a new one."""
+        """Record a message received from a duplicate over TCP; return whether the duplicate is new."""
         other = self._other
         is_new = other is None or other.claim.identity != claim.identity or other.claim.address != claim.address
         if other is None or is_new:
@@ -70,20 +69,20 @@ class Namesake:
         return is_new
 
     def hear_of(self, claim: Claim, now: float) -> None:
-        """Others tell of another run of this node, at another address."""
+        """Record a third node's report of a run with this node's id at another address."""
         if self._rumour is None or self._rumour[0].incarnation < claim.incarnation:
             self._rumour = claim, now
             self._ask_at = now
 
     def outranks(self, me: Claim, mine: Meet | None, now: float) -> bool:
-        """Return whether this node has to end, and not the other; to be asked when the other has just spoken.
+        """Return whether the duplicate wins, so that this node must stop.
 
-        By an older word both might end, each for the other's sake.
+        Call this only right after a message from the duplicate. With stale information both processes might stop.
 
         Args:
             me: This run.
-            mine: How its lineage stands; None if it has none.
-            now: Seconds.
+            mine: The state of this node's lineage, if it has one.
+            now: Current time in seconds.
         """
         other = self._other
         if other is None:
@@ -99,7 +98,7 @@ class Namesake:
         return theirs is not None or is_older < (me.incarnation, me.address)
 
     def unfounded(self, now: float) -> Claim | None:
-        """Return the run of which others tell, and which does not answer; it is forgotten by this."""
+        """Remove and return the reported run if it has not replied within the grace period."""
         if self._rumour is None:
             return None
         claim, since = self._rumour
@@ -110,7 +109,7 @@ class Namesake:
         return claim
 
     def tick(self, now: float) -> list[Effect]:
-        """Ask whether the other is still there, and forget one that has been silent."""
+        """Probe the duplicate and the reported run, and forget a duplicate that has gone silent."""
         if now < self._ask_at:
             return []
         if self._other is not None and now >= self._other.heard_at + 2 * self._patience:
@@ -118,7 +117,7 @@ class Namesake:
         told_of: list[Claim] = []
         if self._other is not None:
             told_of.append(self._other.claim)
-            self._other.standing = None  # it may have lost its lineage since
+            self._other.standing = None  # the duplicate may have lost its lineage since
         told_of += [self._rumour[0]] if self._rumour is not None else []
         self._ask_at = now + self._pause if told_of else float("inf")
         return [Send(address, Exchange(True)) for address in sorted({claim.address for claim in told_of})]

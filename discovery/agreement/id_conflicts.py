@@ -1,9 +1,11 @@
-"""Members whose id a second process claims, as a third node sees it. A pure core.
+"""Handles a second process that claims another member's id. No I/O.
 
-Who speaks as a later run of a member may be right: the member died, and nobody here has noticed. So the member is
-dialled afresh; if it is gone its connection is, and the later run is heard from then on. Meanwhile whoever is refused
-is shown where the member is heard, and can look for itself (`namesake`). If words of the member go on coming there are
-two processes for certain; then the refused one is told so in words that every release understands.
+A process that claims to be a later run of a member may be right: the member may have died unnoticed. This node
+therefore reconnects to the member. If the member is gone, its connection closes and the later run is accepted.
+
+Until then the refused process is sent the member's address, so that it can check for itself (`duplicate_id.py`). If the
+member keeps sending, there are certainly two processes. The refused one then gets an `Unfit` message, which every
+release understands.
 """
 
 from __future__ import annotations
@@ -20,10 +22,10 @@ from ..profile import Profile
 __all__ = ["Contests"]
 
 _PROOF_LEASES = 3
-"""A member that is heard so many lease lengths after another process took its name lives: words are not that late."""
+"""Lease durations into a conflict after which a message proves the member alive: no message is delayed that long."""
 
 _KEPT_MAX = 100
-"""Contests that are kept; anyone with the secret can begin one."""
+"""Maximum number of tracked conflicts. Any holder of the cluster secret can create one."""
 
 
 @dataclass(slots=True)
@@ -36,32 +38,32 @@ class _Contest:
 
 
 class Contests:
-    """All that one node knows of."""
+    """Tracks members whose id a second process claims."""
 
     def __init__(self, profile: Profile) -> None:
-        """Know of none."""
+        """Start with no conflicts."""
         self._lease = profile.lease
         self._contests: dict[str, _Contest] = {}
 
     def heard(self, who: Identity, now: float) -> None:
-        """This run has spoken."""
+        """Record a message from the run."""
         contest = self._contests.get(who[0])
         if contest is not None and contest.held == who:
             contest.heard_at = now
 
     def settle(self, who: Identity) -> None:
-        """This run is believed."""
+        """End the conflict in which the run was refused, now that the run is accepted."""
         contest = self._contests.get(who[0])
         if contest is not None and contest.refused == who:
             del self._contests[who[0]]
 
     def is_refused(self, who: Identity, now: float) -> bool:
-        """Return whether this run was refused a moment ago: nor are its datagrams believed, which show no key."""
+        """Return whether the run was refused recently. Its datagrams, which carry no key, must be dropped too."""
         contest = self._contests.get(who[0])
         return contest is not None and contest.refused == who and now < contest.checked_at + 2 * self._lease
 
     def refuse(self, sender: Claim, held: Member, now: float) -> list[Effect]:
-        """Return what is to be done as another process speaks for this member, and is not believed."""
+        """Record that `sender` was refused for using the id of the member `held`; return the replies and checks."""
         if sender.incarnation == held.incarnation:
             return []
         at = Claim(held.id, held.address, held.incarnation)

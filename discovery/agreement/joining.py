@@ -1,17 +1,14 @@
-"""How a node that belongs to no lineage finds one, or founds one. A pure core.
+"""Finds or founds a lineage for a node that has none. No I/O.
 
-It says `Hello` to everyone whom SWIM shows. Whoever belongs to a lineage answers with
-`Meet`, and from then on the node applies there until a view holds it, for as long as anyone
-of that lineage answers.
+The node sends `Hello` to every peer that SWIM reports. A peer in a lineage replies with `Meet`. The node then applies
+to that lineage until a view includes the node, or the lineage stops replying.
 
-If nobody does for one discovery window it may found a lineage of its own, unless another
-candidate with a lower id was heard in the last window and a half: that one goes first, for
-four windows at most. With `expect`, it first collects votes from more than half as many
-nodes; each node gives its vote to one candidate at a time and keeps to it for two windows,
-so that two halves of a cluster that starts in a partition do not both begin.
+If no `Meet` arrives for one discovery window, the node may found a lineage. It defers, for at most four windows, to any
+candidate with a lower id that was seen in the last 1.5 windows. With `expect`, the node first needs votes from a
+majority of the expected nodes. Each node votes for one candidate at a time and keeps that vote for two windows, so a
+cluster that starts during a network partition does not found a lineage on both sides.
 
-Nothing here is needed for safety: two lineages may be born, and merge later. Here it is
-decided how seldom.
+Safety does not depend on these rules: two lineages may be founded and merge later. The rules only make that rare.
 
 References:
     docs of the protocol: "Birth and merge of lineages".
@@ -38,7 +35,7 @@ _LOWER_ID_WINDOWS = 1.5
 _PATIENCE_WINDOWS = 4
 _VOTE_WINDOWS = 2
 _SILENCE_LEASES = 3
-"""A lineage of which nobody has answered for so many lease lengths is given up; sooner if its voters have left it."""
+"""Lease durations without a reply after which the target lineage is abandoned; sooner if its voters have left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +44,8 @@ class Founding:
 
     Attributes:
         is_allowed: False for nodes that only ever join.
-        has_discovery: Whether there is anyone to be waited for.
-        expect: How many nodes the cluster is to have; more than half of them have to agree.
+        has_discovery: Whether any discovery source is configured. Without one there are no peers to wait for.
+        expect: The expected cluster size. A majority of that many nodes must vote for the founder.
     """
 
     is_allowed: bool = True
@@ -74,12 +71,12 @@ class _Target:
 
     @property
     def is_over(self) -> bool:
-        """Whether too few voters are left to decide anything: half of them would be enough, with a proof of death."""
+        """Whether more than half of the voters have left. Exactly half could still decide, given a proof of death."""
         return 2 * len(self.left.intersection(self.voters)) > len(self.voters)
 
 
 class Applicant:
-    """One node on its way into a lineage."""
+    """The state of a node that is looking for a lineage or applying to one."""
 
     def __init__(
         self,
@@ -107,34 +104,34 @@ class Applicant:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether this node may found a lineage: one that leaves would leave nobody in it."""
+        """Whether this node may found a lineage. A leaving node may not: the lineage would be left empty."""
         return self._founding.is_allowed and not self.me.leaving
 
     @property
     def lineage(self) -> str | None:
-        """The lineage that it applies to, if it has found one."""
+        """The name of the target lineage, if one was found."""
         return self._target.lineage if self._target is not None else None
 
     def aim(self, lineage: str, voters: tuple[str, ...], now: float) -> _Target:
-        """Apply to this lineage from now on."""
-        # Who applies has no vote in that lineage, or it would be there with its record.
+        """Make `lineage` the target that applications are sent to."""
+        # This node counts as having left: if it still had a vote, it would have resumed from its record.
         target = self._target = _Target(lineage, voters, now, now, left={self.me.address})
         self._again_at = now
         return target
 
     def meet_peers(self, addresses: Collection[str], now: float) -> None:
-        """These are heard of; newcomers among them are greeted at once."""
+        """Replace the known peer addresses. New peers are contacted on the next tick, without delay."""
         peers = tuple(sorted(addresses))
         if set(peers) - set(self._peers):
             self._again_at = now
         self._peers = peers
 
     def on_hello(self, hello: Hello, now: float) -> None:
-        """Take note of another one that looks for a lineage."""
+        """Record the vote of another node that is looking for a lineage."""
         self._heard[hello.member.id] = _Heard(now, hello.vote, hello.is_candidate)
 
     def on_meet(self, meet: Meet, sender: Claim, now: float) -> None:
-        """Aim at a lineage; change the aim only for one that serves, after a while in vain."""
+        """Target the announced lineage. An existing target is replaced only after a timeout, by a serving lineage."""
         target = self._target
         if meet.lineage in self._given_up and not meet.is_serving:
             return
@@ -149,10 +146,10 @@ class Applicant:
         target.left.discard(sender.address)
 
     def on_left(self, sender: Claim, now: float) -> None:
-        """Somebody is no part of the lineage applied to: look anew once nobody can be who lets this node in.
+        """Record that `sender` is not in the target lineage, and search again if no node can admit this one.
 
-        That is so when the last one that has told of it has left it, or more than half of its voters have: two that
-        give a cluster up whose quorum is lost need not be waited for. What is given up in error is told of again.
+        The target is abandoned when every node that announced it has left, or a majority of its voters has. This avoids
+        waiting for nodes that have dissolved a cluster. A lineage abandoned by mistake is announced again.
         """
         target = self._target
         if target is None:
@@ -164,7 +161,7 @@ class Applicant:
             self._target, self._since, self._again_at = None, now, now
 
     def tick(self, now: float) -> list[Effect]:
-        """Greet, or apply, again if it is time."""
+        """Abandon a silent target, and resend `Hello` or `Apply` when due."""
         target = self._target
         if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease:
             self._target, self._since = None, now
@@ -200,7 +197,7 @@ class Applicant:
         return not lower or now >= self._since + _PATIENCE_WINDOWS * window
 
     def outlook(self, now: float) -> Outlook:
-        """Return what this node waits for, as long as it is in no view."""
+        """Return the reason why this node is not in a view yet."""
         target, founding = self._target, self._founding
         if target is not None:
             at = ", ".join(target.voters) or "the addresses that discovery shows"
@@ -224,7 +221,7 @@ class Applicant:
         return Outlook(View("", 0, (self.me,)), what)
 
     def dissolve(self, now: float) -> None:
-        """An operator says that nobody need be waited for: forget the lineage applied to, and how many are expected."""
+        """Stop waiting for the target lineage and for the expected nodes, at an operator's request."""
         if self._target is not None:
             self._given_up.add(self._target.lineage)
         self._founding = replace(self._founding, expect=1)
@@ -248,7 +245,7 @@ class Applicant:
         return self._vote
 
     def _votes(self, now: float) -> int:
-        """Count the votes for this node, its own included, that cannot have been changed yet."""
+        """Count the votes for this node that are too recent to have changed, including its own."""
         window = self._profile.discovery_window
         fresh = [heard for heard in self._heard.values() if now < heard.at + window]
         return sum(heard.vote == self.me.id for heard in fresh) + (self._vote == self.me.id)

@@ -1,22 +1,17 @@
-"""The lease: until when a member may act under a view. A pure core.
+"""A member's lease, which limits how long the member may act under a view, and its renewal. No I/O.
 
-A member asks all voters in rounds. When more than half of them have renewed one and the
-same round, its lease runs from the instant at which that round was *sent*: whatever the
-messages took is taken off. A voter that renews promises to accept no view without the
-member for longer than the lease can last by the member's clock, `L (1 + 4 rho)` counted
-from the receipt, by its own clock. With `rho` bounding how far any clock's rate is off,
-the member's lease takes at most `L / (1 - rho)` and the promise at least
-`L (1 + 4 rho) / (1 + rho)` of true time, which is more for every rho below one half.
+A member sends renewal requests to all voters in rounds. Once a majority has granted the same round, the lease runs for
+`L` seconds from the time the round was *sent*, so message delays can only shorten it. Only grants for the current view
+number count.
 
-A round that is answered late counts by its own send time, so it can only be worth less.
-Nothing that is renewed under another number than that of the view in force counts.
+A granting voter promises to accept no view without the member for `L (1 + 4 rho)` from receipt, by its own clock. `rho`
+bounds the rate error of any clock. In real time the lease lasts at most `L / (1 - rho)` and the promise at least `L (1
++ 4 rho) / (1 + rho)`, which is longer for every rho below one half.
 
-A lease outlasts a change of the view, for a member that is in both. Whoever renewed its last
-round, some voter among them accepted the new view later than that (a lease's majority and
-either quorum share a voter, and a voter that has accepted renews no more under the old
-number). So the new view was installed anywhere only after the round was sent; and each voter
-promises anew, when it installs it, to accept no view without the member for longer than any
-lease from before can last.
+A lease survives a view change if the member is in both views. The lease's majority shares a voter with the quorum that
+decided the new view, and a voter stops renewing once it has accepted. So the new view was installed only after the last
+granted round was sent. On installing the view, each voter makes a new promise to every member, which outlasts any
+earlier lease.
 
 References:
     Gray, Cheriton. "Leases". SOSP 1989, section 3.1 (clocks).
@@ -30,16 +25,16 @@ from ..profile import Profile
 __all__ = ["LocalLease", "promise_seconds"]
 
 _ROUNDS_KEPT = 8
-"""Rounds that may still be answered; older ones could hardly make a lease any more."""
+"""Number of recent rounds whose grants still count. Older rounds would hardly extend the lease."""
 
 
 def promise_seconds(profile: Profile) -> float:
-    """Return for how long a voter that renews accepts no view without the asker."""
+    """Return how long a voter's promise to a member lasts after a renewal."""
     return profile.lease * (1 + 4 * profile.clock_drift)
 
 
 class LocalLease:
-    """One member's own lease."""
+    """Computes a lease's expiry time from the grants of each round."""
 
     def __init__(self, profile: Profile) -> None:
         """Start without a lease."""
@@ -56,18 +51,18 @@ class LocalLease:
         return now < self.until
 
     def end(self) -> None:
-        """Give it up."""
+        """End the lease immediately."""
         self.until = float("-inf")
 
     def begin(self, number: int, needed: int) -> None:
-        """Go on under view `number`: from now on it takes `needed` voters there to renew it."""
+        """Switch to view `number`, in which a renewal takes `needed` grants."""
         self._number = number
         self._needed = needed
         self._sent.clear()
         self._granted.clear()
 
     def ask(self, now: float) -> int:
-        """Return the number of a new round, which is sent at `now`."""
+        """Start a round that is sent at `now`; return its number."""
         self._round += 1
         self._sent[self._round] = now
         self._granted[self._round] = set()
@@ -76,7 +71,7 @@ class LocalLease:
         return self._round
 
     def grant(self, number: int, round_: int, voter: str) -> bool:
-        """Count a voter's answer; return whether the lease runs longer by it."""
+        """Count a voter's grant; return whether it extended the lease."""
         if number != self._number or round_ not in self._sent:
             return False
         granted = self._granted[round_]

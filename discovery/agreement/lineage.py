@@ -1,19 +1,16 @@
-"""One node's part in one lineage: as a member, or as a voter that was restarted. A pure core.
+"""One node's state in one lineage, as a member or as a restarted voter. No I/O.
 
-It puts together what the parts know: the log of views, the voter's votes and promises, the
-proposer, the roll of members and applicants, evidence of death, and this node's own lease.
-What is decided here is what follows from several of them: whom to wish for, whose turn it
-is, what a new view changes, and when there is nothing more to hope for.
+This module dispatches the lineage's messages to the view log, voting, the next-view planner, the death proofs and the
+node's lease. It also installs decided views and detects a permanently lost quorum.
 
-A *member* is named by the view, with this very incarnation: it has a lease, and votes if it
-is among the voters. A node that was *restarted* and kept its record is named with an older
-incarnation: it votes, and applies to be a member again. When a view leaves the node out,
-its part is over, and `ending` says why; `agreement` goes on from there.
+A *member* is in the view with its current incarnation. It holds a lease, and votes if it is a voter. A *restarted* node
+that kept its record is in the view with an older incarnation. It votes, and applies to become a member again. When a
+view removes the node, `ending` is set to the reason and `Agreement` starts a new run.
 
 Invariants:
-    * Nothing is promised or accepted before the record of it is on disk, where there is one.
-    * A member installs every view in turn. One that it cannot get any more ends its part.
-    * Under a view without this node nothing is renewed and nothing is acted on.
+    * A node with a data_dir writes each promise and vote to disk before sending it.
+    * A member installs every view in order. If the next view is no longer available, the run ends.
+    * A node neither renews nor acts under a view that does not include it.
 """
 
 from __future__ import annotations
@@ -62,11 +59,11 @@ from .waiting_reason import Outlook, who
 __all__ = ["Council"]
 
 _LEAVE_LIMIT = 10.0
-"""Seconds beyond `drain` after which a node that has released its lease waits no longer."""
+"""Seconds, in addition to `Profile.drain`, that a node waits for its removal after releasing its lease."""
 
 
 class Council:
-    """What one node does in one lineage."""
+    """One node's views, votes and lease in one lineage."""
 
     def __init__(
         self,
@@ -78,7 +75,7 @@ class Council:
         charter: Charter,
         now: float,
     ) -> None:
-        """Take part under the last of `views`; `begin` or `restore` must be called next."""
+        """Start from the last of `views`. Call `begin` or `restore` next."""
         self.me = me
         self.log = ViewLog(views)
         profile = profile.with_lease(self.view.lease_ms / 1000)
@@ -97,27 +94,27 @@ class Council:
         self._apply_at = now
         self._depart_by: float | None = None
 
-    # What it is
+    # State
 
     @property
     def view(self) -> View:
-        """The last view that is known here."""
+        """The latest view that this node knows."""
         return self.log.last
 
     @property
     def is_member(self) -> bool:
-        """Whether the view names this run of the node, and not one of another process that has its id."""
+        """Whether the view contains this run at this address, rather than another process with the same id."""
         held = self.view.member(self.me.id)
         return held is not None and (held.identity, held.address) == (self.me.identity, self.me.address)
 
     @property
     def released(self) -> frozenset[Identity]:
-        """Members that have given their lease up."""
+        """Members that have released their lease."""
         return frozenset(self._roll.released)
 
     @property
     def is_released(self) -> bool:
-        """Whether this node has given its lease up, and waits to be let go."""
+        """Whether this node has released its lease and is waiting to be removed from the view."""
         return self._depart_by is not None
 
     def is_serving(self, now: float) -> bool:
@@ -125,11 +122,11 @@ class Council:
         return self._tenure.is_serving(now)
 
     def unserved(self, now: float) -> float:
-        """Return for how long this node has had no lease; seconds."""
+        """Return the seconds since this node last held a lease."""
         return self._tenure.unserved(now)
 
     def outlook(self, now: float) -> Outlook:
-        """Return whom this node knows, and what it waits for if it does not serve."""
+        """Return the last known view and, if this node is not serving, the reason."""
         if self.is_serving(now) or self.is_released:
             return Outlook(self.view)
         members = [self.me if one.id == self.me.id else self._roll.located(one) for one in self.view.members]
@@ -145,30 +142,30 @@ class Council:
             f"start over without them: ringcast dissolve --node {self.me.address} {self.me.id}",
         )
 
-    # Beginnings
+    # Local events
 
     def begin(self, now: float) -> list[Effect]:
-        """Take part as a member from now on."""
+        """Start as a member of the current view."""
         assert self.is_member, "whoever begins is in the view"
         return self._take_seat(now)
 
     def restore(self, record: Record, now: float) -> None:
-        """Take part as a voter that was restarted, with its record, from now on."""
+        """Start as a restarted voter, from its stored record."""
         self.polls.restore(record, now)
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
-        """Take over what SWIM believes."""
+        """Replace the known SWIM claims, and propose a view if one is due."""
         self._roll.believe(claims)
         return self.polls.consider(now)
 
     def change(self, me: Member, now: float) -> list[Effect]:
-        """This node wants to be seen as another record."""
+        """Update this node's member record, and apply to have it in the next view."""
         self.me = self._roll.me = me
         self._apply_at = now
         return []
 
     def release(self, now: float) -> list[Effect]:
-        """Give the lease up for good: all that was to be drained is drained."""
+        """Release the lease permanently. Call this after draining."""
         if len(self.view.members) == 1:
             self.has_departed = True
             return [*self._end_lease(now)]
@@ -181,10 +178,10 @@ class Council:
         """Ask the voters whether these members are dead."""
         return self.polls.accuse(accused)
 
-    # What is heard
+    # Incoming messages
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
-        """React to a message of this lineage."""
+        """Handle a message for this lineage."""
         if not self._roll.heard(sender, now):
             return []
         effects = self._react(message, sender, now)
@@ -262,7 +259,7 @@ class Council:
         installed = self._install(decided, now)
         news = Decided(decided.lineage, self.log.recent())
         told = {self._roll.address_of(member) for member in (*before, *decided.members) if member.id != self.me.id}
-        # Before what is asked under the view: a newcomer could make nothing of that, and the lease would wait.
+        # Send `Decided` first. A new member cannot grant `Renew` before it has the view, which would delay the lease.
         effects += [effect for effect in installed if not isinstance(effect, Send)]
         effects += [Send(address, news) for address in sorted(told)]
         return effects + [effect for effect in installed if isinstance(effect, Send)]
@@ -290,12 +287,12 @@ class Council:
             return news if behind else []
         answer: list[Effect] = [Send(sender.address, self.meet(now, is_reply=True))]
         if is_new and self.polls.is_voter and not self._is_watched_at(applicant.address):
-            # Dialled back before it is let in: its death can be proved from its first moment as a member on.
+            # Connect to the applicant before admitting it, so that its death is provable as soon as it is a member.
             answer.append(Check(applicant.address))
         return answer
 
     def _is_watched_at(self, address: str) -> bool:
-        """Whether a connection to the address may still prove a member's death: a fresh one would take its place."""
+        """Return whether a member has this address. Reconnecting would replace the connection that proves its death."""
         return any(member.address == address for member in self.view.members)
 
     def _on_release(self, number: int, sender: Claim) -> list[Effect]:
@@ -306,7 +303,7 @@ class Council:
     # Views
 
     def _catch_up(self, number: int, sender: Claim) -> list[Effect]:
-        """Bring the two up to date with each other, when the sender's last view is `number`."""
+        """Fetch or send the missing views, given that the sender's latest view is `number`."""
         if number > self.view.number:
             return [Send(sender.address, Fetch(self.view.lineage, self.view.number))]
         return [Send(sender.address, Decided(self.view.lineage, self._for(number)))]
@@ -315,7 +312,7 @@ class Council:
         return self.log.after(number) if number else self.log.recent()
 
     def _learn(self, views: Iterable[View], sender: Claim, now: float, *, is_all: bool = False) -> list[Effect]:
-        """Install what is new among the views, in turn."""
+        """Install the new views in order, fetch any gap, and check known views for forks."""
         effects: list[Effect] = []
         for view in views:
             if self.ending is not None or self.has_departed:
@@ -360,17 +357,17 @@ class Council:
 
     def _take_seat(self, now: float) -> list[Effect]:
         self._tenure.begin(self.view, now)
-        lease = LeaseUntil(self._tenure.until)  # it goes on under this view
+        lease = LeaseUntil(self._tenure.until)  # the existing lease stays valid under this view
         return [*self.polls.persist(), InstallView(self.view), lease, *self._renew(now)]
 
     def _end_lease(self, now: float) -> list[Effect]:
         self._tenure.end(now)
         return [LeaseUntil(self._tenure.until)]
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[Effect]:
-        """Do all that is due at `now`."""
+        """Run the timers that are due at `now`."""
         effects: list[Effect] = []
         if self._is_beyond_hope(now):
             self.ending = "no quorum of the voters is left"
@@ -400,7 +397,7 @@ class Council:
         return [Send(self._roll.address_of(voter), question) for voter, question in asked]
 
     def _repeat_wishes(self, now: float) -> list[Effect]:
-        """Say again what this node wants of the others: to be in the view as it is, or out of it."""
+        """Resend `Release` if this node is leaving, or `Apply` if the view lacks its current member record."""
         self._apply_at = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
         view = self.view
         message: Apply | Release
@@ -417,21 +414,19 @@ class Council:
         return [Send(self._roll.address_of(other), message) for other in view.members if other.id != self.me.id]
 
     def _is_beyond_hope(self, now: float) -> bool:
-        """Return whether this lineage can never decide anything again, and so never serve."""
+        """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
         if self.unserved(now) < 2 * promise_seconds(self._profile):
             return False
         return not can_ever_decide(self.view, self._evidence.proven, self._left)
 
-    # What to propose
-
-    # Plumbing
+    # Helpers
 
     def meet(self, now: float, *, is_reply: bool) -> Meet:
-        """Return how this node presents its lineage to others."""
+        """Return the `Meet` message that describes this lineage to other nodes."""
         view = self.view
         at = tuple(self._roll.address_of(voter) for voter in voters_of(view))
         return Meet(view.lineage, view.number, len(view.members), self.is_serving(now), is_reply, at)
 
     def _is_voice(self, run: Identity) -> bool:
-        """Return whether this run speaks for a voter: it is the one in the view, or a later one."""
+        """Return whether the run is a voter of the current view, or a later run of one."""
         return any(voter.id == run[0] and voter.incarnation <= run[1] for voter in voters_of(self.view))

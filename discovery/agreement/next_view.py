@@ -1,17 +1,14 @@
-"""Who should be in the next view: what one node knows of members and applicants. A pure core.
+"""Computes the members that the next view should have. No I/O.
 
-Suspicion comes from SWIM, as claims; applications come from those who want to join, to show
-another record, or to leave; releases from those who have left. From these, from proof of
-death and from what a voter has frozen follows the *wish*: the members that the next view
-should have. Three rules guard it:
+The inputs are SWIM claims, applications (to join, to change a member record, or to leave), lease releases, proofs of
+death, and the members that this voter has frozen. Three rules apply:
 
-* A run that has been a member is never admitted again, nor one that is older than another
-  run of the same node: an application may have been under way for long.
-* A word from somebody counts more than a suspicion against it, for a while. Otherwise a
-  node that was cut off would, at the moment when it is back, ask for a view without all
-  those whom it could not hear.
-* All members that have a store have the same: of two that come at once with different
-  ones, one is let in.
+* A removed run is never readmitted, and neither is a run older than another run of its node. Applications can arrive
+  very late.
+* A recent message from a member overrides suspicion of that member. Otherwise a node returning from a network partition
+  would propose to remove every member that it could not reach.
+* All members that have a store have the same one. If two nodes with different stores apply at once, only one is
+  admitted.
 
 References:
     docs of the protocol: "Voter state", "Who proposes", "Leave".
@@ -34,31 +31,31 @@ from .view_log import ViewLog
 __all__ = ["Application", "Roll", "fits_store"]
 
 _APPLICATION_RETRIES = 3.75
-"""An application is forgotten so many retry times after its last repetition."""
+"""Retry intervals after which an application expires unless it is resent."""
 
 _UNKNOWN_LEASES = 2
-"""A member of whom SWIM has never heard is suspect after so many lease lengths."""
+"""Lease durations after which a member unknown to SWIM becomes suspect."""
 
 
 @dataclass(frozen=True, slots=True)
 class Application:
-    """What somebody wants to be, and until when that is remembered."""
+    """A member record requested for the next view, and the request's expiry time."""
 
     member: Member
     until: float
 
 
 def fits_store(member: Member, others: Iterable[Member]) -> bool:
-    """Return whether a member may keep its state where it does, beside these: who names no store fits any."""
+    """Return whether `member` uses the same store as `others`. Having no store is compatible with any store."""
     theirs = store_of(others)
     return not member.store or not theirs or member.store == theirs
 
 
 class Roll:
-    """What one node knows of those who are or want to be members of its lineage."""
+    """Tracks a lineage's members and applicants, and derives the members of the next view."""
 
     def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float) -> None:
-        """Start with the members of the log's last view, all of them trusted."""
+        """Start with the members of the log's last view, none of them suspect."""
         self.me = me
         self.released: set[Identity] = set()
         self._profile = profile
@@ -72,13 +69,13 @@ class Roll:
 
     @property
     def view(self) -> View:
-        """The view in force."""
+        """The current view."""
         return self._log.last
 
-    # What is heard
+    # Inputs
 
     def install(self, now: float) -> None:
-        """Go on with the log's new last view."""
+        """Drop the state that the log's newest view makes obsolete."""
         members = {member.identity for member in self._log.last.members}
         self._installed_at = now
         self.released &= members
@@ -90,12 +87,12 @@ class Roll:
         self._heard = {who: at for who, at in self._heard.items() if who in members}
 
     def believe(self, claims: Iterable[Claim]) -> None:
-        """Take over what SWIM believes."""
+        """Replace the known SWIM claims."""
         self._claims = {claim.id: claim for claim in claims}
         self._gone = frozenset(claim.id for claim in self._claims.values() if claim.status.is_final)
 
     def heard(self, sender: Claim, now: float) -> bool:
-        """Take note that this run has spoken; return whether it is the latest of its node."""
+        """Record a message from a run; return False if a later run of its node has been seen."""
         incarnation, _ = self._addresses.get(sender.id, (0, ""))
         if sender.incarnation < incarnation:
             return False
@@ -104,10 +101,10 @@ class Roll:
         return True
 
     def address_of(self, member: Member) -> str:
-        """Return where a member, or a later run of its node, is heard now.
+        """Return the current address of a member, or of a later run of its node.
 
-        By its own words, or else by what SWIM has heard: members that all came back with other addresses find each
-        other by nothing else, for in the view there are only the old ones.
+        The address comes from the node's own messages, or from SWIM if SWIM knows a later run. When all members restart
+        with new addresses, the view has only the old ones and SWIM is the only source.
         """
         if member.id == self.me.id:
             return self.me.address
@@ -118,21 +115,21 @@ class Roll:
         return address if incarnation >= member.incarnation else member.address
 
     def located(self, member: Member) -> Member:
-        """Return the member with the address where it is heard now."""
+        """Return a copy of the member with its current address."""
         return replace(member, address=self.address_of(member))
 
     def address_of_run(self, who: Identity) -> str:
-        """Return where a run is heard; empty if it is not in the view."""
+        """Return the current address of the run's node, or "" if the node is not in the view."""
         held = self.view.member(who[0])
         return self.address_of(held) if held is not None else ""
 
     def has_heard(self, node_id: str, now: float) -> bool:
-        """Return whether any run of that node has spoken lately."""
+        """Return whether any run of the node has sent a message recently."""
         since = now - _UNKNOWN_LEASES * self._profile.lease
         return any(who[0] == node_id and at >= since for who, at in self._heard.items())
 
     def apply(self, member: Member, now: float) -> bool:
-        """Remember for a while what someone wants to be; return whether it may be considered."""
+        """Store an application if it is admissible; return whether it was stored."""
         view = self._log.last
         pending = self._applications.get(member.id)
         if pending is not None and now < pending.until and pending.member.incarnation > member.incarnation:
@@ -148,19 +145,19 @@ class Roll:
         return True
 
     def has_applied(self, who: Identity, now: float) -> bool:
-        """Return whether an application of this run is remembered."""
+        """Return whether the run has an unexpired application."""
         pending = self._applications.get(who[0])
         return pending is not None and pending.member.identity == who and now < pending.until
 
-    # What follows
+    # Derived state
 
     def is_seated(self, who: Identity) -> bool:
-        """Return whether the view names this very run."""
+        """Return whether the view contains exactly this run."""
         held = self.view.member(who[0])
         return held is not None and held.identity == who
 
     def is_suspect(self, member: Member, now: float) -> bool:
-        """Return whether this run does not seem to live, by SWIM or for want of any word."""
+        """Return whether the member is silent and SWIM reports it gone or replaced, or has long failed to see it."""
         if now < self._heard.get(member.identity, float("-inf")) + self._profile.lease:
             return False
         claim = self._claims.get(member.id)
@@ -169,7 +166,7 @@ class Roll:
         return claim.incarnation > member.incarnation or claim.status.is_final
 
     def applicants(self, now: float) -> list[Member]:
-        """Return those whose application is fresh, by id."""
+        """Return the live nodes with an unexpired application, sorted by id."""
         fresh = [entry.member for _, entry in sorted(self._applications.items()) if now < entry.until]
         return [member for member in fresh if not self._is_dead(member)]
 
@@ -177,8 +174,8 @@ class Roll:
         """Return the members that the next view should have, in order of seniority.
 
         Args:
-            gone: Runs that must not be in it: proven dead, or frozen.
-            now: Seconds.
+            gone: Runs to exclude because they are proven dead or frozen.
+            now: Current time in seconds.
         """
         view = self._log.last
         members = {member.id: member for member in view.members}
@@ -197,7 +194,7 @@ class Roll:
         return tuple(kept)
 
     def next_deadline(self, now: float) -> float:
-        """Return when the wish may change by itself."""
+        """Return the next time at which a timeout may change the desired members."""
         times = [entry.until for entry in self._applications.values()]
         times.append(self._installed_at + _UNKNOWN_LEASES * self._profile.lease)
         if self._gone:
@@ -213,13 +210,13 @@ class Roll:
         if held is None:
             members[applicant.id] = applicant
         elif held.identity == applicant.identity:
-            # A leave is not taken back, or a record that was long under way would do so.
+            # `leaving` is never cleared, because a delayed application could otherwise undo a leave.
             members[held.id] = replace(applicant, leaving=held.leaving or applicant.leaving)
         elif applicant.incarnation > held.incarnation and (is_same_process(applicant, held) or held.identity in out):
             members[applicant.id] = applicant
 
     def _least_change(self, kept: list[Member]) -> tuple[Member, ...]:
-        """Return what to wish for where nobody would be left to vote on the view after."""
+        """Avoid a view without voters: keep the most senior remaining voter from leaving, or change nothing."""
         view = self._log.last
         stay = {voter.identity for voter in voters_of(view)} & {member.identity for member in kept}
         if not stay:

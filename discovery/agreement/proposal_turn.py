@@ -1,8 +1,7 @@
-"""What one node would have decided, and whether it is its turn to say so. Pure functions.
+"""Pure functions that decide which view a voter should propose, and its turn among the proposers.
 
-From who is wished for, who is proven dead and what this voter owes follows an *agenda*. The
-voters that can answer are counted first: a node that cannot have a quorum keeps silent, and
-does not disturb those that can when it is back among them.
+A node proposes only if the voters that it can reach form a quorum. An isolated node therefore starts no ballots, and
+does not disrupt the majority when it reconnects.
 
 References:
     docs of the protocol: "Who proposes", "Quorum lost for good".
@@ -23,15 +22,15 @@ __all__ = ["Agenda", "can_ever_decide", "draw_up"]
 
 @dataclass(frozen=True, slots=True)
 class Agenda:
-    """What a node would have decided, and whether it is its turn.
+    """The view change that a node wants, and the node's rank among the proposers.
 
     Attributes:
-        view: The view in force.
-        wish: The members that the next one should have, in order of seniority.
-        is_pressing: Whether there has to be a next one, even if nothing else is wished for.
-        is_departure: Whether the change needs hardly any time to settle.
-        dead: The voters that are proven dead, in order.
-        rank: This node's place among the live voters; None if it must not propose now.
+        view: The current view.
+        desired: The members that the next view should have, in order of seniority.
+        needs_view: Whether a next view is required even if the members stay the same.
+        is_departure: Whether the change adds no run and removes only dead or released ones, so it settles quickly.
+        dead: The voters that are proven dead, sorted.
+        rank: This node's position among the live voters; None if it must not propose now.
     """
 
     view: View
@@ -43,7 +42,7 @@ class Agenda:
 
     @property
     def is_void(self) -> bool:
-        """Whether nothing is to be decided, or not by this node."""
+        """Whether this node has nothing to propose, or must not propose."""
         return self.rank is None or (self.wish == self.view.members and not self.is_pressing)
 
 
@@ -56,16 +55,15 @@ def draw_up(
     is_pressing: bool,
     me: Identity | None,
 ) -> Agenda:
-    """Return the agenda of a voter.
+    """Return a voter's current proposal.
 
     Args:
-        roll: What it knows of members and applicants.
-        proven: The runs that it holds for dead.
-        frozen: The members that it renews no more.
-        now: Seconds.
-        is_pressing: Whether there has to be a next view.
-        me: The voter's own run, which may be later than the one in the view; None if it does
-            not propose.
+        planner: The known members and applicants.
+        proven: The runs that are proven dead.
+        frozen: The members whose leases this voter no longer renews.
+        now: Current time in seconds.
+        needs_view: Whether a next view is required even if the members stay the same.
+        me: The voter's own run, which may be later than the run in the view; None if this node does not propose.
     """
     view = roll.view
     wish = roll.wish({*proven, *frozen}, now)
@@ -82,7 +80,7 @@ def draw_up(
 
 
 def _rank(roll: Roll, proven: Collection[Identity], now: float, me: Identity) -> int | None:
-    """Return the place of `me` among the voters that can answer, if they are a quorum."""
+    """Return the position of `me` among the reachable voters, or None if they are not a quorum."""
     back = {member.id: member for member in roll.applicants(now)}
     answering: list[Identity] = []
     for voter in voters_of(roll.view):
@@ -97,12 +95,12 @@ def _rank(roll: Roll, proven: Collection[Identity], now: float, me: Identity) ->
 
 
 def can_ever_decide(view: View, proven: Collection[Identity], left: Collection[str]) -> bool:
-    """Return whether some quorum of the view's voters may still come together.
+    """Return whether the view's voters can ever form a quorum again.
 
     Args:
-        view: The view in force.
-        proven: The runs that are proven dead; those with a record may come back and vote.
-        left: The ids of voters that said that they have left the lineage.
+        view: The current view.
+        proven: The runs that are proven dead. A node with a stored record may still restart and vote.
+        left: The ids of voters that reported leaving the lineage.
     """
     possible: list[Identity] = []
     for voter in voters_of(view):

@@ -1,15 +1,13 @@
-"""How one node brings the voters to a decision on the next view. A pure core.
+"""The Paxos proposer, which runs ballots to decide the next view. No I/O.
 
-The proposer of Paxos: a ballot asks all voters for a promise (`Prepare`), and then to accept
-a view (`Accept`): the one that a voter has accepted under the highest ballot before, or else
-what this node wishes now. A wish must have been the same for a while, so that one view
-serves many changes; the most senior live voter then begins at once and the others later by
-rank, with jitter, so that they rarely stand in each other's way.
+A ballot asks all voters for a promise (`Prepare`) and then to accept a view (`Accept`). It proposes the view already
+accepted under the highest ballot, if any, and otherwise this node's desired members. The desired members must first be
+stable for a settling time, so that one view batches many changes. The most senior live voter then starts at once. The
+others wait by rank, with jitter, so that ballots rarely collide.
 
-The runs that were proven dead when the ballot began are part of it. They may make half of
-the voters a quorum, and void promises that were made to them; a proof that comes later is
-of no use to this ballot, and begins another one. Otherwise a voter's answer could be older
-than the proof that makes it count.
+A ballot lists the runs that were proven dead when it started. These proofs can make half of the voters a quorum, and
+cancel the lease promises made to the dead runs. A later proof starts a new ballot, because a voter's answer must not be
+older than the proof that makes it count.
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2.2 (the proposer).
@@ -32,12 +30,12 @@ from .quorum import is_quorum, voters_of
 __all__ = ["Proposer"]
 
 _SETTLE_TIMES_MAX = 5
-"""Wishes that go on changing are put off for at most so many times the settling time."""
+"""Maximum delay of a proposal that keeps changing, in multiples of the settling time."""
 
 
 @dataclass(slots=True)
 class _Attempt:
-    """One ballot under way."""
+    """A ballot in progress."""
 
     ballot: Ballot
     dead: tuple[Identity, ...]
@@ -48,10 +46,10 @@ class _Attempt:
 
 
 class Proposer:
-    """One node's attempts to get the next view decided."""
+    """Runs one node's ballots for the next view."""
 
     def __init__(self, profile: Profile, rng: random.Random, address_of: Callable[[Member], str]) -> None:
-        """Start with nothing to propose; `address_of` says where a voter is heard now."""
+        """Start with nothing to propose. `address_of` returns a voter's current address."""
         self._profile = profile
         self._rng = rng
         self._address_of = address_of
@@ -64,22 +62,22 @@ class Proposer:
         self.ballots = 0
 
     def reset(self) -> None:
-        """Forget all: another view is in force."""
+        """Abandon the current ballot and any pending proposal."""
         self._attempt = self._wish = self._due = None
 
     def saw(self, ballot: Ballot | None) -> None:
-        """Take note of somebody's ballot, so that the next one here is higher."""
+        """Record a ballot, so that this node's next ballot is higher."""
         self._counter = max(self._counter, ballot.counter if ballot is not None else 0)
 
     def give_way(self, agenda: Agenda, now: float) -> None:
-        """Leave time to another proposer that a voter here has just answered."""
+        """Delay this node's next ballot, to let another node's ballot finish."""
         if self._attempt is None and self._due is not None:
             self._due = max(self._due, now + self._pause(1 + (agenda.rank or 0)))
 
-    # Time
+    # Timers
 
     def consider(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
-        """Begin, repeat or give up a ballot, as the agenda has it at `now`."""
+        """Start, retry or abandon a ballot, as the proposal requires at `now`."""
         if agenda.is_void:
             self.reset()
             return []
@@ -114,7 +112,7 @@ class Proposer:
     # Ballots
 
     def _is_outdated(self, attempt: _Attempt, agenda: Agenda) -> bool:
-        """Return whether proof has come or gone since the ballot began: it needs another one."""
+        """Return whether the set of dead voters has changed since the ballot started."""
         return attempt.dead != agenda.dead
 
     def _begin(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
@@ -132,7 +130,7 @@ class Proposer:
         return self._ask(self._attempt, agenda.view)
 
     def _ask(self, attempt: _Attempt, view: View) -> list[Effect]:
-        """Send the phase's question to each voter that has not answered it."""
+        """Send the current phase's request to each voter that has not answered it."""
         answered = {node_id for node_id, _ in (attempt.votes if attempt.value is None else attempt.accepted)}
         question: Prepare | Accept
         if attempt.value is None:
@@ -142,7 +140,7 @@ class Proposer:
         return [Send(self._address_of(voter), question) for voter in voters_of(view) if voter.id not in answered]
 
     def on_promised(self, message: Promised, sender: Identity, agenda: Agenda, now: float) -> list[Effect]:
-        """Count a promise; with a quorum of them go on to the second phase."""
+        """Count a promise, and start the second phase once a quorum has promised."""
         attempt = self._attempt
         if attempt is None or attempt.ballot != message.ballot or attempt.value is not None:
             return []
@@ -161,7 +159,7 @@ class Proposer:
         return self._ask(attempt, agenda.view)
 
     def on_accepted(self, message: Accepted, sender: Identity, view: View) -> View | None:
-        """Count a vote; with a quorum of them return the view that is decided."""
+        """Count a vote; return the decided view once a quorum has accepted."""
         attempt = self._attempt
         if attempt is None or attempt.ballot != message.ballot or attempt.value is None:
             return None
@@ -169,7 +167,7 @@ class Proposer:
         return attempt.value if is_quorum(view, attempt.accepted, attempt.dead) else None
 
     def on_nack(self, message: Nack, agenda: Agenda, now: float) -> None:
-        """Try again later with a higher ballot."""
+        """Schedule a retry with a higher ballot."""
         self.saw(message.promised)
         attempt = self._attempt
         if attempt is not None and attempt.ballot == message.ballot and not attempt.is_refused:

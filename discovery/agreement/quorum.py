@@ -1,25 +1,20 @@
-"""Whose word counts, and how many words are enough. Pure functions of a view.
+"""Pure functions that define a view's voters and quorums.
 
-The voters of a view are its first seven members that are not leaving. A decision on the
-next view needs one of two quorums, by the same rule for both phases:
+The voters of a view are its first seven members that are not leaving. Both Paxos phases need one of two quorums:
 
-* *full*: more than half of the voters, counted by node id. A voter that was restarted and
-  kept its record is the same voter.
-* *small*: exactly half of an even number of voters, if some voter was proven dead before the
-  ballot began. Answers count only from the very runs that the view names, and not from the
-  dead ones.
+* *full*: more than half of the voters, counted by node id. A restarted voter that kept its record is the same voter.
+* *small*: exactly half of an even number of voters, if some voter was proven dead before the ballot started. Only
+  answers from the exact runs in the view count, excluding the dead runs.
 
-Two full quorums share a voter, and so do a full and a small one, by counting. Two small ones
-that share none would each hold a voter that the other side proved dead before it answered:
-each of the two would have answered after the other was dead, which cannot be. A restarted
-run breaks that argument, and so does a proof that came after the answers; hence both
-conditions.
+A full quorum intersects any other quorum, by counting. If two small quorums were disjoint, each would contain a voter
+that the other had proven dead before answering. Each of these two voters would have answered after the other died,
+which is impossible. A restarted run would break this argument, and so would a proof obtained after the answers; hence
+both conditions.
 
-A lease needs more than half of the voters always, so that it shares a voter with either
-quorum.
+A lease always needs more than half of the voters, so its majority intersects both kinds of quorum.
 
 References:
-    Lamport. "Paxos Made Simple". 2001, section 2 (why any two quorums must meet).
+    Lamport. "Paxos Made Simple". 2001, section 2 (why any two quorums must intersect).
     docs of the protocol: "Quorum".
 """
 
@@ -32,15 +27,15 @@ from ..member import Identity, Member, View
 __all__ = ["VOTERS_MAX", "is_full", "is_quorum", "is_small", "lease_quorum", "voters_of"]
 
 VOTERS_MAX = 7
-"""More voters than this make decisions slower and hardly any safer."""
+"""Maximum number of voters. More would make decisions slower and hardly any safer."""
 
 
 _asked: tuple[View | None, tuple[Member, ...]] = (None, ())
-"""The view that was asked about last, and its voters: the same one again and again."""
+"""One-entry cache for `voters_of`, which is called repeatedly with the same view."""
 
 
 def voters_of(view: View) -> tuple[Member, ...]:
-    """Return the members whose word counts for the next view, most senior first."""
+    """Return the members that vote on the next view, most senior first."""
     global _asked
     known, voters = _asked
     if known is not view:
@@ -55,12 +50,12 @@ def lease_quorum(view: View) -> int:
 
 
 def is_quorum(view: View, answers: Collection[Identity], dead: Collection[Identity]) -> bool:
-    """Return whether these runs, by their answers, decide for the view's successor.
+    """Return whether the runs in `answers` form a quorum for deciding the next view.
 
     Args:
-        view: The view in force.
-        answers: The runs that answered; others than voters may be among them and do not count.
-        dead: The runs that were proven dead before the first of them was asked.
+        view: The current view.
+        answers: The runs that answered. Non-voters are ignored.
+        dead: The runs that were proven dead before the ballot started.
     """
     return is_full(view, answers) or is_small(view, answers, dead)
 
@@ -73,7 +68,7 @@ def is_full(view: View, answers: Collection[Identity]) -> bool:
 
 
 def is_small(view: View, answers: Collection[Identity], dead: Collection[Identity]) -> bool:
-    """Return whether half of the voters answered in person while another one is proven dead."""
+    """Return whether half of the voters answered, not counting restarted ones, and another voter is proven dead."""
     voters = {voter.identity for voter in voters_of(view)}
     if not voters or len(voters) % 2 or voters.isdisjoint(dead):
         return False

@@ -16,7 +16,11 @@ __all__ = ["Tenure"]
 
 
 class Tenure:
-    """One node's lease in one lineage, view after view."""
+    """Builds a member's renewal requests, and tracks how long the member has been without a lease.
+
+    A round goes to all voters every renewal interval, and immediately after a view change. The request includes the
+    view for voters that have not replied under it, because they may not have it yet.
+    """
 
     def __init__(self, profile: Profile, now: float) -> None:
         """Start without a lease."""
@@ -32,11 +36,11 @@ class Tenure:
         return self._lease.until
 
     def is_serving(self, now: float) -> bool:
-        """Return whether there is a lease."""
+        """Return whether the lease is valid at `now`."""
         return self._lease.is_valid(now)
 
     def unserved(self, now: float) -> float:
-        """Return for how long there has been no lease; seconds."""
+        """Return the seconds since this node last held a lease."""
         return max(0.0, now - max(self._unserved_since, self._lease.until))
 
     def end(self, now: float) -> None:
@@ -45,13 +49,13 @@ class Tenure:
         self._lease.end()
 
     def begin(self, view: View, now: float) -> None:
-        """Go on under this view; the lease is renewed there, and runs on until then."""
+        """Switch to `view` and make a renewal due. The existing lease stays valid."""
         self._lease.begin(view.number, lease_quorum(view))
         self._informed.clear()
         self.renew_at = now
 
     def ask(self, view: View, now: float) -> list[tuple[Member, Renew]]:
-        """Return what each voter is asked in a new round."""
+        """Start a round; return each voter with its request."""
         self.renew_at = now + self._profile.renewal
         round_ = self._lease.ask(now)
         return [
@@ -60,6 +64,6 @@ class Tenure:
         ]
 
     def grant(self, number: int, round_: int, voter: str) -> bool:
-        """Count a voter's answer under the view in force; return whether the lease runs longer by it."""
+        """Count a voter's grant under the current view; return whether it extended the lease."""
         self._informed.add(voter)
         return self._lease.grant(number, round_, voter)

@@ -1,14 +1,11 @@
-"""The views of one lineage that a node has installed or was shown, in order. A pure core.
+"""The recent views of one lineage, in order. No I/O.
 
-Views of one lineage form a chain, numbered without gaps. A member applies each in turn, so
-that it notices if it was left out of one in between: such a run may have been replaced
-meanwhile, and must not go on as if nothing had happened. The last 128 are kept, for those
-that lag behind, and to know which runs have been members before: they are never admitted
-again.
+A lineage's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate view
+removed it: a removed run may have been replaced and must not continue. The last 128 views are kept, to update lagging
+nodes and to recognise former members, which are never readmitted.
 
-Two different views with one number are a *fork*: an invariant that all else rests on was
-broken, by a voter's record that was rolled back or cloned, or by a false proof of death.
-It is found here by comparison.
+Two different views with the same number are a *fork*, which breaks the protocol's main invariant. The cause is a voter
+record that was rolled back or copied, or a false proof of death. The log detects forks by comparing views.
 """
 
 from __future__ import annotations
@@ -22,11 +19,11 @@ __all__ = ["VIEWS_KEPT", "ViewLog", "digest_of"]
 
 VIEWS_KEPT = 128
 _SENT_MAX = 16
-"""More views than this do not travel in one message."""
+"""Maximum number of views in one message."""
 
 
 def digest_of(view: View) -> bytes:
-    """Return 16 bytes that differ for views that differ."""
+    """Return a 16-byte hash of the whole view."""
     fields = [
         (
             *(member.id, member.address, member.incarnation, member.key),
@@ -39,15 +36,15 @@ def digest_of(view: View) -> bytes:
 
 
 class ViewLog:
-    """What is kept of one lineage's past."""
+    """The last `VIEWS_KEPT` views of a lineage."""
 
     def __init__(self, views: Iterable[View]) -> None:
-        """Start with these, at least one, in order of their numbers."""
+        """Start with at least one view, in ascending order of number."""
         self._views = {view.number: view for view in views}
         self.last = self._views[max(self._views)]
 
     def append(self, view: View) -> None:
-        """Keep a view that is newer than all others."""
+        """Add a view that is newer than all others."""
         assert view.number > self.last.number, "numbers only grow at each node"
         self._views[view.number] = self.last = view
         self._views.pop(view.number - VIEWS_KEPT, None)
@@ -58,11 +55,11 @@ class ViewLog:
         return tuple(later[:_SENT_MAX])
 
     def recent(self, count: int = 4) -> tuple[View, ...]:
-        """Return the last few, oldest first: what a newcomer is given."""
+        """Return the last `count` views, oldest first, for sending to a new member."""
         return tuple(view for _, view in sorted(self._views.items())[-count:])
 
     def forked(self, view: View) -> bool:
-        """Return whether another view is known under this one's number."""
+        """Return whether the log has a different view with the same number."""
         known = self._views.get(view.number)
         return known is not None and known != view
 

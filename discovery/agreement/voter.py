@@ -1,21 +1,17 @@
-"""What a voter owes: its votes, and its promises to those whose lease it renewed. A pure core.
+"""The Paxos acceptor for the next view, extended with lease promises. No I/O.
 
-This is the acceptor of Paxos for one number at a time, the successor of the view in force,
-with four rules that leases add to it. Each is here because a model of the protocol failed
-without it.
+Leases add four rules. A model of the protocol failed without each of them.
 
-* *Promise.* Who renewed x's lease accepts no view without x until that lease is over, unless
-  x is proven dead or has released it. An `Accept` that comes too early is held, not refused.
-* *Freeze.* Who was asked to accept a view without x renews x no more until the view changes.
-  Without it a value that leaves out a healthy x, once accepted anywhere, would have to be
-  proposed for ever and could never pass.
-* *Seal.* Who has accepted any value for the next view renews nobody under this one.
-  Otherwise a lease could begin after the decision that ends it.
-* *Carry-over.* Who installs a view promises every member of it a full lease: voters of the
-  view before, which it need not have been, may have renewed them a moment ago.
+* *Promise.* A voter that renewed x's lease accepts no view without x until the lease has expired, unless x is proven
+  dead or has released it. An early `Accept` is held, not rejected.
+* *Freeze.* A voter that was asked to accept a view without x stops renewing x until the view changes. Otherwise a view
+  that omits a healthy x, once accepted by any voter, would be proposed forever and could never pass.
+* *Seal.* A voter that has accepted a next view renews no lease under the current view. Otherwise a lease could start
+  after the decision that ends it.
+* *Carry-over.* A voter that installs a view promises every member a full lease. The previous view's voters, which may
+  be other nodes, may just have renewed those leases.
 
-A voter that was restarted and kept its record has lost its promises, so it accepts nothing
-for the length of one.
+Lease promises are not stored on disk, so a restarted voter accepts nothing for the duration of one promise.
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2.2 (the acceptor).
@@ -39,7 +35,7 @@ __all__ = ["Held", "Voter"]
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """An `Accept` that waits until the promises that stand against it are over."""
+    """An `Accept` that is held until the conflicting lease promises expire."""
 
     message: Accept
     address: str
@@ -49,7 +45,7 @@ class Voter:
     """One node's votes and promises in one lineage."""
 
     def __init__(self, profile: Profile, view: View, now: float) -> None:
-        """Begin as one who has just installed `view`."""
+        """Start with `view` newly installed."""
         self.view = view
         self.promised: Ballot | None = None
         self.vote: Vote | None = None
@@ -62,20 +58,20 @@ class Voter:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether it has accepted a value for the next view."""
+        """Whether this voter has accepted a value for the next view."""
         return self.vote is not None
 
     def restore(self, record: Record, now: float) -> None:
-        """Go on after a restart, with what was on disk; the promises were not."""
+        """Restore the stored votes after a restart, and accept nothing until the lost lease promises have expired."""
         self.promised = record.promised
         self.vote = record.vote
         self._promises.clear()
         self._silent_until = now + self._promise
 
     def take_back(self, written: Record | None) -> None:
-        """What this voter owes since that record could not be written, so it was not said: forget it.
+        """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent.
 
-        Otherwise a voter with a full disk would be sealed by a vote that it cannot cast, and renew nobody's lease.
+        Without this, a voter with a full disk would be sealed by a vote that it cannot send, and would renew no leases.
         """
         known = written if written is not None and written.view == self.view else Record(0)
         self.promised, self.vote = known.promised, known.vote
@@ -96,18 +92,18 @@ class Voter:
         self._promises = {member.identity: now + self._promise for member in self.view.members}
 
     def record(self, incarnation: int) -> Record:
-        """Return what must be on disk before the next word of this voter leaves."""
+        """Return the state that must be on disk before this voter's next answer is sent."""
         return Record(incarnation, self.view, self.promised, self.vote)
 
     # Leases
 
     def renew(self, who: Identity, excused: Collection[Identity], now: float) -> Denial | None:
-        """Promise this member not to go on without it for a while, or say why not.
+        """Promise to keep a member in the view for one lease; return None, or the reason for refusing.
 
         Args:
-            who: The run that asks, a member of the view in force.
+            who: The requesting run, a member of the current view.
             excused: Runs that are proven dead or have released their lease.
-            now: Seconds; the promise counts from here.
+            now: Current time in seconds, at which the promise starts.
         """
         if self.is_sealed:
             return Denial.SEALED
@@ -130,13 +126,13 @@ class Voter:
     def accept(
         self, message: Accept, address: str, excused: Collection[Identity], now: float
     ) -> Accepted | Nack | None:
-        """Answer a ballot's second phase, or hold it for `release`.
+        """Answer a ballot's second phase, or return None and hold the request until `due` returns it.
 
         Args:
-            message: The ballot, the view that it asks for, and who was proven dead before it.
-            address: Where the answer goes, for an answer that has to wait.
-            excused: Runs that are proven dead or have released their lease, here.
-            now: Seconds.
+            message: The request.
+            address: The reply address, kept if the request is held.
+            excused: Runs that this node knows to be proven dead or to have released their lease.
+            now: Current time in seconds.
         """
         if self.promised is not None and message.ballot < self.promised:
             return self._refusal(message)
@@ -150,7 +146,7 @@ class Voter:
         return Accepted(message.lineage, message.number, message.ballot)
 
     def due(self, excused: Collection[Identity], now: float) -> Held | None:
-        """Return the `Accept` that was held and can be answered now."""
+        """Remove and return the held `Accept` if it can be answered now."""
         held = self._held
         if held is None or now < self._acceptable_at(held.message, excused):
             return None
@@ -159,11 +155,11 @@ class Voter:
 
     @property
     def is_holding(self) -> bool:
-        """Whether an answer has to wait."""
+        """Whether an `Accept` is being held."""
         return self._held is not None
 
     def next_deadline(self, excused: Collection[Identity]) -> float:
-        """Return when `due` may have something."""
+        """Return when the held `Accept` can be answered; infinity if there is none."""
         return float("inf") if self._held is None else self._acceptable_at(self._held.message, excused)
 
     def _refusal(self, message: Prepare | Accept) -> Nack:

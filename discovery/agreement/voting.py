@@ -1,12 +1,8 @@
-"""All that is voted on in one lineage, by one node: as a voter and as a proposer. A pure core.
-
-The voter's and the proposer's rules are theirs; here they are joined with what else a node
-knows: evidence of death, those who object to it, and the disk that has to hold a vote before
-it is cast.
+"""Connects one node's `Voter` and `Proposer` to death proofs, death checks and the stored record. No I/O.
 
 Invariants:
-    * Nothing is promised or accepted before the record of it is on disk, where there is one.
-    * Nobody is taken for dead who can be asked, and answers.
+    * A node with a data_dir writes each promise and vote to disk before sending it.
+    * A run that is reachable and answers a probe is never treated as dead.
 """
 
 from __future__ import annotations
@@ -34,7 +30,7 @@ class Polls:
     """One node's votes and proposals in one lineage."""
 
     def __init__(self, profile: Profile, rng: random.Random, roll: Roll, evidence: Evidence, now: float) -> None:
-        """Vote on the successor of the roll's view."""
+        """Start voting on the successor of the planner's current view."""
         self.voter = Voter(profile, roll.view, now)
         self.proposer = Proposer(profile, rng, roll.address_of)
         self.decided: View | None = None
@@ -49,15 +45,15 @@ class Polls:
 
     @property
     def is_pressing(self) -> bool:
-        """Whether this voter must see to it that there is a next view, whoever began with it.
+        """Whether this voter must drive a ballot to completion, even if another node started it.
 
-        A sealed voter renews no lease, and one that has frozen a member not that one's. If the
-        proposer is gone, or its last word was lost, nobody else might ever wish for a view.
+        A sealed voter renews no leases, and a frozen member gets no renewals. If the proposer died or its last message
+        was lost, no other node might ever propose the view that ends this state.
         """
         return self.voter.is_sealed or bool(self.voter.frozen)
 
     def restore(self, record: Record, now: float) -> None:
-        """Go on after a restart, with what was on disk."""
+        """Restore the stored state after a restart."""
         self.voter.restore(record, now)
         self.proposer.saw(record.promised)
 
@@ -69,7 +65,7 @@ class Polls:
         self._objections.clear()
 
     def renew(self, who: Identity, now: float) -> Denial | None:
-        """Promise a member not to go on without it for a while, or say why not."""
+        """Promise to keep a member in the view for one lease; return None, or the reason for refusing."""
         if who in self._roll.released:
             return Denial.RELEASED
         return self.voter.renew(who, self._evidence.proven, now)
@@ -77,7 +73,7 @@ class Polls:
     # Ballots
 
     def on_question(self, message: Prepare | Accept, sender: Claim, now: float) -> list[Effect]:
-        """React to a ballot that asks for this node's vote on the next view."""
+        """Handle a `Prepare` or `Accept`, first probing any connected run that it lists as dead."""
         self.proposer.saw(message.ballot)
         if self._roll.me.identity in message.dead:
             nack = Nack(message.lineage, message.number, message.ballot, None, (self._roll.me.identity,))
@@ -88,7 +84,7 @@ class Polls:
         return self._answer(message, sender.address, now)
 
     def _answer(self, message: Prepare | Accept, address: str, now: float) -> list[Effect]:
-        """Vote, now that nothing speaks against the ballot's dead being dead."""
+        """Adopt the ballot's uncontested death proofs, and vote."""
         for who in message.dead:
             self._evidence.believe(who, now)
         if message.ballot.node_id != self._roll.me.id:
@@ -99,7 +95,7 @@ class Polls:
         return self._say(address, answer) if answer is not None else []
 
     def on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
-        """React to a voter's answer; it may leave a decided view in `decided`."""
+        """Handle a voter's answer, and set `decided` if the answer completes the ballot."""
         if isinstance(message, Promised):
             return self.proposer.on_promised(message, sender.identity, self._agenda(now), now)
         if isinstance(message, Nack):
@@ -110,10 +106,10 @@ class Polls:
             self.decided = self.proposer.on_accepted(message, sender.identity, self._roll.view)
         return []
 
-    # Accusations
+    # Death reports
 
     def on_accusation(self, who: Identity, sender: Claim, now: float) -> list[Effect]:
-        """Somebody holds a run for dead: say so if it is not, or ask it."""
+        """Handle a report that a run is dead: object if it is this run, or probe it if it is still connected."""
         if who == self._roll.me.identity:
             return [Send(sender.address, Alive(self._roll.view.lineage, who))]
         if self._is_doubtful(who):
@@ -123,21 +119,21 @@ class Polls:
         return []
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
-        """A run lives, after all."""
+        """Handle a report that an accused run is alive."""
         self._evidence.withdraw(message.who, now)
         return self._objections.on_alive(message, now)
 
     def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
-        """Ask the voters, and the accused, whether these members are dead."""
+        """Report members as dead to all other voters, including accused voters, so that they can object."""
         lineage = self._roll.view.lineage
         to = [voter for voter in voters_of(self._roll.view) if voter.id != self._roll.me.id]
         seated = [who for who in accused if self._roll.is_seated(who)]
         return [Send(self._roll.address_of(voter), Proof(lineage, who)) for who in seated for voter in to]
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[Effect]:
-        """Cast the votes that had to wait, and propose what is due."""
+        """Answer the held requests that are due, and propose a view if one is due."""
         effects: list[Effect] = []
         held = self.voter.due(self._excused(), now)
         if held is not None:
@@ -152,7 +148,7 @@ class Polls:
         return min(waiting, self._objections.next_deadline(), self.proposer.next_deadline())
 
     def consider(self, now: float) -> list[Effect]:
-        """Propose what is due, after something was learned."""
+        """Recompute the proposal, and start or retry a ballot if one is due."""
         return self.proposer.consider(self._agenda(now), self._roll.me.identity, now)
 
     def _agenda(self, now: float) -> Agenda:
@@ -165,21 +161,21 @@ class Polls:
             me=self._roll.me.identity if self.is_voter else None,
         )
 
-    # Plumbing
+    # Helpers
 
     def persist(self, then: tuple[Send, ...] = ()) -> list[Effect]:
-        """Write down what this voter owes, and only then send these."""
+        """Return effects that store the voter record, if this node keeps one, and afterwards send `then`."""
         if not self._roll.me.has_record:
             return list(then)
         return [Persist(self.voter.record(self._roll.me.incarnation), then)]
 
     def _say(self, address: str, answer: Promised | Accepted | Nack) -> list[Effect]:
-        """Send a vote, once it is on disk; a refusal binds nobody and leaves at once."""
+        """Send a promise or vote once it is on disk. A `Nack` commits to nothing and is sent at once."""
         send = Send(address, answer)
         return [send] if isinstance(answer, Nack) else self.persist((send,))
 
     def _is_doubtful(self, who: Identity) -> bool:
-        """Return whether something here speaks against the death of this run."""
+        """Return whether the run is still connected to this node and not proven dead."""
         return self._evidence.is_connected(who) and who not in self._evidence.proven
 
     def _excused(self) -> set[Identity]:

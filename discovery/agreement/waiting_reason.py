@@ -1,8 +1,8 @@
-"""What a node that serves nothing waits for, in words for whoever has to help. Pure.
+"""Explains to an operator why a node is not serving. No I/O.
 
-A node may wait for long, and rightly: for a majority of those with whom it was a cluster, for a cluster that it may
-join, for as many others as it was told to expect. It cannot know whether they are late or gone for good; a person can.
-So it says whom it misses, and what to do in either case.
+A node may correctly wait a long time: for a majority of its previous cluster, for a cluster to join, or for the
+expected number of nodes. Only an operator can know whether missing nodes are late or gone permanently, so the
+explanation names them and says what to do in either case.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from ..member import Member, View
 __all__ = ["Outlook", "Patience", "who"]
 
 _REPEATED_AFTER = 600.0
-"""Seconds after which the same is logged again: whoever looks at the end of the log should find it there."""
+"""Seconds before the same reason is logged again, so that it stays near the end of the log."""
 
 _CHANGED_AFTER = 30.0
-"""Seconds before something else is logged: those who come and go must not fill the log."""
+"""Seconds before a different reason is logged, so that flapping nodes do not flood the log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """Whom a node knows, and what it waits for.
+    """A node's last known view and, if the node is not serving, the reason.
 
     Attributes:
-        view: The view in force, or the last that is known, each member where it is heard now; number 0 and this node
-            alone if there has been none.
-        waits_for: What has to happen before this node serves, and what a person can do; empty if it serves.
+        view: The current or last known view, with up-to-date addresses. Before the first view it has number 0 and
+            contains only this node.
+        waits_for: The condition for serving, with advice for the operator; empty while the node serves.
     """
 
     view: View
@@ -37,15 +37,15 @@ class Outlook:
 
 
 def who(members: Iterable[Member]) -> str:
-    """Return members as people look for them."""
+    """Format members as a comma-separated list of ``id (address)``."""
     return ", ".join(f"{member.id} ({member.address})" for member in members)
 
 
 class Patience:
-    """When to say that a node waits: not for a moment's sake, and not again and again."""
+    """Limits how early and how often a waiting reason is logged."""
 
     def __init__(self, seconds: float) -> None:
-        """Wait so many seconds before the first word."""
+        """Log nothing until a wait has lasted `seconds`."""
         self._seconds = seconds
         self._since: float | None = None
         self._lineage = ""
@@ -53,7 +53,7 @@ class Patience:
         self._told_at = float("-inf")
 
     def word(self, outlook: Outlook, now: float) -> str:
-        """Return what is to be logged now; empty if nothing is."""
+        """Return the reason to log now, or "" if none is due."""
         what = outlook.waits_for
         if not what:
             self._since, self._told = None, ""

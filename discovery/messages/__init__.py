@@ -1,1 +1,1 @@
-"""What members say to one another, and how that is written as bytes."""
+"""The membership protocol's messages, their wire encoding, and the effects that its state machines return."""

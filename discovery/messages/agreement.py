@@ -1,9 +1,8 @@
-"""The words by which members agree on views and leases. Values only.
+"""Message types for agreeing on views and leases.
 
-All but `Hello`, `Meet` and `Unfit` belong to one lineage and name it; whoever follows
-another one answers with nothing but `Meet`, or says that it has left. Numbers are those of
-views: `number` in `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack` is the number that
-is to be decided, elsewhere that of the view which the sender has installed.
+Every message except `Hello`, `Meet` and `Unfit` is addressed to one lineage. A node outside that lineage replies only
+with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the number of the
+view being decided. Elsewhere it is the number of the sender's current view.
 
 References:
     docs of the protocol: "Messages".
@@ -47,7 +46,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, order=True)
 class Ballot:
-    """One attempt to decide a number; totally ordered, and no two proposers share one."""
+    """A Paxos ballot number: totally ordered, and unique to one proposer."""
 
     counter: int
     node_id: str
@@ -56,7 +55,7 @@ class Ballot:
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """What a voter has accepted, and under which ballot."""
+    """A view that a voter has accepted, with its ballot."""
 
     ballot: Ballot
     view: View
@@ -64,18 +63,18 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Charter:
-    """What all members of a lineage must have in common; who differs is refused.
+    """Settings that all members of a lineage must share. An applicant with other settings is refused.
 
     Attributes:
-        config: Digest of what ownership rests on: partitions, virtual nodes, hash, `split_brain`.
-        drift_ppm: rho in millionths: a voter's promise must outlast the lease of whoever it renews.
+        config: Digest of the settings that determine ownership: partitions, virtual nodes, hash, `split_brain`.
+        drift_ppm: The clock drift bound in parts per million, which makes a voter's promise outlast the lease.
     """
 
     config: str = ""
     drift_ppm: int = 0
 
     def differs_from(self, theirs: Charter) -> str:
-        """Return what a node that has this does not have in common with members that have `theirs`, for people."""
+        """Return a message that explains how an applicant's settings differ from `theirs`, the cluster's."""
         if self.config != theirs.config:
             return (
                 "it would place actors elsewhere than they do: give all the same split_brain=…, and the same version "
@@ -85,7 +84,7 @@ class Charter:
 
 
 def other_store(its: str, theirs: str) -> str:
-    """Return why a node does not fit that keeps state in another store than the members do, for people."""
+    """Return the message that refuses an applicant because its store differs from the cluster's."""
     return (
         f"its store is {its:.40}, theirs is {theirs:.40}: give all nodes the same Node(store=…). memory: serves one "
         f"node, a SQLite path one machine; several can share postgresql://… or redis://…"
@@ -98,18 +97,21 @@ class Denial(enum.IntEnum):
     SEALED = 0
     """The voter has accepted a value for the next view."""
     FROZEN = 1
-    """The voter was asked to accept a view without the asker."""
+    """The voter was asked to accept a view without the requester."""
     PROVEN = 2
-    """The voter holds the asker for dead."""
+    """The voter has proof that the requester is dead."""
     RELEASED = 3
-    """The asker gave its lease up itself."""
+    """The requester has released its lease."""
     LEFT = 4
-    """The one asked is no voter of that lineage any more."""
+    """The replying node is no longer a voter of that lineage."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """I look for a lineage; `vote` is whom I would have found one, `is_candidate` if I may."""
+    """Sent while looking for a lineage.
+
+    `vote` is the id of the sender's preferred founder. `is_candidate` is whether the sender may found a lineage.
+    """
 
     member: Member
     vote: str
@@ -118,7 +120,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Meet:
-    """This is my lineage; `voters` are the addresses to apply at."""
+    """Describes the sender's lineage. `voters` are the addresses to send `Apply` to."""
 
     lineage: str
     number: int
@@ -130,7 +132,7 @@ class Meet:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Let the next view hold exactly this record of me: to join, to change, or to leave."""
+    """Requests that the next view contain exactly this member record: to join, to change, or to leave."""
 
     lineage: str
     number: int
@@ -140,14 +142,14 @@ class Apply:
 
 @dataclass(frozen=True, slots=True)
 class Unfit:
-    """You cannot join, and why."""
+    """Tells a node why it cannot join."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Spent:
-    """That run has been a member and was left out: it cannot be one again, but a new run can."""
+    """Tells an applicant that its run was already removed from a view, and must rejoin as a new run."""
 
     lineage: str
     who: Identity
@@ -155,7 +157,7 @@ class Spent:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """I have given up my lease and will not act again: go on without me."""
+    """Announces that the sender has released its lease, will not act again, and can be removed."""
 
     lineage: str
     number: int
@@ -163,7 +165,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """To voters: I hold this run for dead; say so if it is not. To the run itself: are you there?"""
+    """Reports the run `who` as dead so that voters can object. Sent to that run itself, it is a probe."""
 
     lineage: str
     who: Identity
@@ -171,7 +173,7 @@ class Proof:
 
 @dataclass(frozen=True, slots=True)
 class Alive:
-    """That run lives: I am it, or it has just answered me."""
+    """Reports that the run `who` is alive: it is the sender, or has just answered the sender."""
 
     lineage: str
     who: Identity
@@ -179,7 +181,7 @@ class Alive:
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Renew my lease under this view, which is in `views` if you may not have it yet."""
+    """Requests a lease renewal. `views` carries the current view if the voter may not have it yet."""
 
     lineage: str
     number: int
@@ -189,7 +191,7 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """I accept no view without you for a lease and a bit."""
+    """Grants a renewal: the voter accepts no view without the member for slightly longer than one lease."""
 
     lineage: str
     number: int
@@ -198,7 +200,7 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True)
 class NotRenewed:
-    """I do not renew, and why."""
+    """Denies a renewal, with the reason."""
 
     lineage: str
     number: int
@@ -207,7 +209,7 @@ class NotRenewed:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Promise to take part in no lower ballot; `dead` was proven before this was sent."""
+    """Paxos phase 1a: requests a promise to reject lower ballots. `dead` lists runs already proven dead."""
 
     lineage: str
     number: int
@@ -217,7 +219,7 @@ class Prepare:
 
 @dataclass(frozen=True, slots=True)
 class Promised:
-    """I promise, and this is what I have accepted so far."""
+    """Paxos phase 1b: the voter's promise, with its latest vote if it has one."""
 
     lineage: str
     number: int
@@ -227,7 +229,7 @@ class Promised:
 
 @dataclass(frozen=True, slots=True)
 class Accept:
-    """Accept this view under this ballot."""
+    """Paxos phase 2a: requests a vote for `view`."""
 
     lineage: str
     number: int
@@ -238,7 +240,7 @@ class Accept:
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """I have accepted what the ballot asked for."""
+    """Paxos phase 2b: the voter has accepted the ballot's view."""
 
     lineage: str
     number: int
@@ -247,7 +249,7 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Not under this ballot: I have promised a higher one, or one of its dead is alive."""
+    """Rejects a ballot: the voter has promised a higher one, or a run listed as dead is alive."""
 
     lineage: str
     number: int
@@ -258,10 +260,10 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """These views were decided, in order of their numbers.
+    """Carries decided views, in ascending order of number.
 
     Attributes:
-        is_all: Answers `Fetch`: nothing older is kept by the sender than what is here.
+        is_all: True in a reply to `Fetch`: the sender no longer has any requested view older than these.
     """
 
     lineage: str
@@ -271,7 +273,7 @@ class Decided:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Send me the views after this number."""
+    """Requests the views whose number is greater than `after`."""
 
     lineage: str
     after: int

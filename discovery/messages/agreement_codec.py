@@ -1,8 +1,7 @@
-"""The messages of agreement and of hand-off as arrays, and back; `codec` puts them into bytes.
+"""Converts agreement and hand-off messages to and from arrays, which `codec.py` serialises.
 
-Each kind of message is a tuple of fields, and each kind of field knows both directions. The
-order of the fields is that of the dataclass; the order of the kinds is that on the wire, so
-kinds are only ever appended.
+`_LAYOUTS` lists one `Field` for each dataclass field, in order. A message type's position in `_LAYOUTS` determines its
+number on the wire, so only ever append new types.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Field(Generic[T]):
-    """How one kind of value travels; `read` raises `ValueError` for anything else."""
+    """The encoder and decoder for one type of value. `read` raises `ValueError` for invalid input."""
 
     write: Callable[[T], object]
     read: Callable[[object], T]
@@ -65,7 +64,7 @@ def _tuple_of(part: Field[T]) -> Field[tuple[T, ...]]:
 
 
 def maybe(part: Field[T]) -> Field[T | None]:
-    """Return how a value travels that may be missing."""
+    """Return a variant of `part` that also allows None."""
     return Field(
         lambda value: None if value is None else part.write(value),
         lambda value: None if value is None else part.read(value),
@@ -83,7 +82,7 @@ def _write_view(view: View) -> object:
 
 _VIEWS_KEPT = 16
 _views: dict[tuple[str, int], tuple[object, View]] = {}
-"""Views that were read, and what they were read from: each comes in several messages, and with the ones after it."""
+"""Cache of decoded views with their raw form, because the same view arrives in many messages."""
 
 
 def _read_view(value: object) -> View:
@@ -175,20 +174,20 @@ _LAYOUTS: dict[type[AgreementMessage | Drained | DrainedSeen], tuple[Field[Any],
 }
 
 AGREEMENT_KINDS: tuple[type[AgreementMessage | Drained | DrainedSeen], ...] = tuple(_LAYOUTS)
-"""In the order of their numbers on the wire."""
+"""The message types, in the order of their wire numbers."""
 
 
 def pack_agreement(message: AgreementMessage | Drained | DrainedSeen) -> list[object]:
-    """Return a message's own fields as what msgpack can write."""
+    """Return a message's fields as values that msgpack can serialise."""
     layout = _LAYOUTS[type(message)]
     return [part.write(getattr(message, field.name)) for field, part in zip(fields(message), layout, strict=True)]
 
 
 def unpack_agreement(kind: type[Any], body: object) -> AgreementMessage | Drained | DrainedSeen:
-    """Return the message of that kind that the array holds.
+    """Decode the array `body` as a message of type `kind`.
 
     Raises:
-        ValueError: If a field is missing, or is not what it must be.
+        ValueError: If a field is missing or invalid.
     """
     layout = _LAYOUTS[kind]
     values = array_of(body, len(layout))

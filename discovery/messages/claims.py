@@ -1,15 +1,11 @@
-"""What members say of each other: claims, in an order in which the latest word wins.
+"""SWIM claims: statements about a node's status, ordered so that the newest wins.
 
-A claim names a run of a node by `(id, incarnation)` and says whether it is alive, suspect,
-dead or gone by its own wish. A suspect refutes within its run by the claim's second
-number, the *refutation* counter, which only the member itself raises. Claims about one
-node are totally ordered, so members that have seen the same claims, in whatever order,
-believe the same; whoever stores the highest of any evidence seen can never be talked into
-a resurrection by older news.
+A claim says that a run, `(id, incarnation)`, is alive, suspect, dead or has left. A run refutes suspicion by raising
+its *refutation* counter, which no other node may raise. Claims about one node are totally ordered. Members that have
+seen the same claims therefore agree regardless of arrival order, and an old claim cannot revive a node.
 
-Death is a belief like suspicion, only graver, and is refuted in the same way: it is the views
-that decide who is a member, and a member that a view has left out comes back as a new
-incarnation. Only a goodbye is final.
+DEAD can be refuted like SUSPECT, because views decide membership, not claims. A member that a view has removed returns
+as a new incarnation. Only LEFT cannot be refuted.
 
 References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, section 4.2 (the order of claims).
@@ -25,7 +21,7 @@ __all__ = ["Claim", "Status"]
 
 
 class Status(enum.IntEnum):
-    """What is believed of a member; at equal counters the higher wins."""
+    """A node's status in SWIM. With equal counters, the higher value wins."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -34,7 +30,7 @@ class Status(enum.IntEnum):
 
     @property
     def is_final(self) -> bool:
-        """Whether it is believed to be gone; the dead may refute that, who said goodbye cannot."""
+        """Whether the node is considered gone: DEAD, which can be refuted, or LEFT, which cannot."""
         return self >= Status.DEAD
 
 
@@ -43,12 +39,12 @@ class Claim:
     """One statement about one run of a node.
 
     Attributes:
-        id: The node that it is about.
-        address: Where that node is heard, ``"host:port"``.
-        incarnation: Which run of the node; see `Member.incarnation`.
-        refutation: How often that run has refuted suspicion; raised only by itself.
-        status: What is claimed.
-        accuser: Who suspects, for the count of independent accusers; else empty.
+        id: The node's id.
+        address: The node's address, ``"host:port"``.
+        incarnation: The run of the node; see `Member.incarnation`.
+        refutation: How often the run has refuted suspicion. Only the run itself raises this.
+        status: The claimed status.
+        accuser: The id of the suspecting node, used to count independent accusers; otherwise empty.
     """
 
     id: str
@@ -65,7 +61,7 @@ class Claim:
 
     @property
     def precedence(self) -> tuple[int, bool, int, Status]:
-        """The place of this claim in the order of all claims about its node."""
+        """The sort key among claims about the same node."""
         return self.incarnation, self.status is Status.LEFT, self.refutation, self.status
 
     def supersedes(self, other: Claim) -> bool:

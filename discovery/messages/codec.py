@@ -1,10 +1,9 @@
-"""Membership messages as bytes, and back. Nothing that arrives makes it raise.
+"""Encodes and decodes membership messages. Decoding never raises, whatever the input.
 
-One encoding serves datagrams and TCP frames: a msgpack array of protocol version, cluster
-tag, kind, sender, the kind's own fields, and claims. The tag, a hash of the cluster's name,
-stands in each of them, because an address may be another cluster's by the time a datagram
-reaches it. Every field is checked for its type and size; msgpack itself allocates nothing
-for a claimed length that the bytes do not hold.
+Datagrams and TCP frames share one encoding: a msgpack array of protocol version, cluster tag, message kind, sender,
+message fields, and claims. The tag is a hash of the cluster name. Every message carries it, because an address may
+belong to another cluster by the time a datagram arrives. Every field's type and size are checked, and no memory is
+allocated for a declared length that exceeds the data.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ PROTOCOL = 1
 """The version of the membership protocol; others are refused."""
 
 LEVELS_MAX = 7
-"""Lists and maps inside one another: a label of a member of a view in a vote stands in seven."""
+"""Maximum nesting of arrays and maps. The deepest value is a label of a member of a view in a vote."""
 
 _KINDS: tuple[type[Message], ...] = (
     Ping,
@@ -73,23 +72,23 @@ _KINDS: tuple[type[Message], ...] = (
     Refused,
     *AGREEMENT_KINDS,
 )
-"""A message's kind on the wire is its place here: append only."""
+"""Message types, indexed by wire number. Append only."""
 
 
-# msgpack has no types of its own.
+# msgpack ships no type annotations.
 _pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]
 _unpack = cast("Callable[[bytes], object]", msgpack.unpackb)  # pyright: ignore[reportUnknownMemberType]
 
 
 class Rejected(enum.Enum):
-    """Why bytes were not taken for a message."""
+    """The reason why received bytes were rejected."""
 
     MALFORMED = "malformed"
     FOREIGN = "another cluster's, or of another protocol version"
 
 
 def cluster_tag(cluster: str) -> bytes:
-    """Return the 8 bytes that stand for the cluster's name in every message."""
+    """Return the 8-byte hash of the cluster name that every message carries."""
     return blake2b(cluster.encode(), digest_size=8).digest()
 
 
@@ -97,7 +96,7 @@ class Codec:
     """Encodes and decodes for one cluster."""
 
     def __init__(self, cluster: str) -> None:
-        """Tag everything with the cluster's name, and take nothing else."""
+        """Tag outgoing messages for `cluster`, and reject messages of other clusters."""
         self._tag = cluster_tag(cluster)
 
     def encode(self, envelope: Envelope) -> bytes:
@@ -114,9 +113,9 @@ class Codec:
         return _pack(fields)
 
     def decode(self, data: bytes) -> Envelope | Rejected:
-        """Return what the bytes say, or why they are not taken.
+        """Return the decoded envelope, or the reason for rejecting the data.
 
-        A `Refused` is taken from any cluster: it is how strangers explain themselves.
+        `Refused` is accepted from any cluster and protocol version, because it explains such a mismatch.
         """
         try:
             look_through(data, depth=LEVELS_MAX)

@@ -1,4 +1,4 @@
-"""What the pure cores ask their shell to do. The shell decides nothing."""
+"""Effects: actions that the protocol's state machines return, and that the driver carries out."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class SendUdp:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send one frame over TCP, dialling if there is no connection."""
+    """Send one frame over TCP, connecting first if necessary."""
 
     address: str
     message: Message
@@ -50,28 +50,28 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Make contact with whoever is heard at the address."""
+    """Contact the node at the address, whose id may be unknown."""
 
     address: str
 
 
 @dataclass(frozen=True, slots=True)
 class InstallView:
-    """This view is in force from now on."""
+    """Make this view the current one."""
 
     view: View
 
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """Tell the application."""
+    """Deliver a membership event to the application."""
 
     event: Event
 
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """SWIM believes something new of a node; `was` is None for one never heard of."""
+    """SWIM's claim about a node has changed. `was` is the previous status, or None for a new node."""
 
     claim: Claim
     was: Status | None
@@ -79,13 +79,13 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What a voter must find again after a restart, or it may not vote.
+    """The state that a voter must recover after a restart in order to vote.
 
     Attributes:
-        incarnation: The highest that this node has run under.
-        view: The view whose successor it votes on; None if it belongs to no lineage.
-        promised: The highest ballot that it has promised, under that view.
-        vote: What it has accepted, under that view.
+        incarnation: The highest incarnation that this node has used.
+        view: The view whose successor is being voted on; None if the node has no lineage.
+        promised: The highest ballot promised under that view.
+        vote: The latest vote under that view.
     """
 
     incarnation: int
@@ -96,10 +96,9 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Write the record and force it to disk; only then carry out `then`.
+    """Write and fsync the record, and only afterwards send the messages in `then`.
 
-    Records are written in the order in which they come, and one that is newer may take the
-    place of one that is not yet written.
+    Records are written in order. A newer record may replace one that is still queued.
     """
 
     record: Record
@@ -108,14 +107,14 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class LeaseUntil:
-    """This node may act under the view in force until then, by its own clock; -inf: no longer."""
+    """Set the lease's expiry time, on this node's clock. -inf ends the lease."""
 
     until: float
 
 
 @dataclass(frozen=True, slots=True)
 class SelfFence:
-    """Stop all that acts, at once: this run is over. The node goes on as `me`, a new one."""
+    """Stop all actors immediately, because this run has ended. The node continues as the new run `me`."""
 
     why: str
     me: Member
@@ -123,19 +122,19 @@ class SelfFence:
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Connect afresh to the address and report whether that was refused, or who answered."""
+    """Open a new connection to the address, and report a refusal or the run that accepted."""
 
     address: str
 
 
 @dataclass(frozen=True, slots=True)
 class Depart:
-    """This node has left: nothing more is asked of it, and its process may end."""
+    """This node has left the cluster, and its process may exit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Excluded:
-    """A member says that this node cannot join, and why."""
+    """Report why this node cannot be a member, and which node refused it."""
 
     why: str
     member: str
@@ -144,7 +143,7 @@ class Excluded:
 
 @dataclass(frozen=True, slots=True)
 class Warn:
-    """Something a person should know: what is wrong, with whom, and what to do."""
+    """Log a warning about a member for the operator."""
 
     what: str
     member: str

@@ -1,7 +1,6 @@
-"""What the parts of a membership message are made of, checked one by one.
+"""Validators for the fields of decoded membership messages.
 
-msgpack says what kind of thing arrived; here it is said what it must be. Whatever does not
-fit raises `ValueError`, which `codec` turns into a rejection.
+Each checks a value's type and size. Invalid values raise `ValueError`, which `codec.py` turns into a rejection.
 """
 
 from __future__ import annotations
@@ -29,19 +28,19 @@ __all__ = [
 ]
 
 ID_BYTES_MAX = 100
-"""Longer node ids do not travel: several must fit into a datagram."""
+"""Maximum bytes in a node id. Several ids must fit into one datagram."""
 
 LABELS_MAX = 64
-"""Labels of one member."""
+"""Maximum number of labels on a member."""
 
 HOSTS_MAX = 10_000
-"""Classes that one member hosts."""
+"""Maximum number of actor classes that a member hosts."""
 
 TEXT_MAX = 256
-"""Characters of a label, a class's name or any other text; a cluster's name has 100 at most."""
+"""Maximum characters in a label, class name or other string. Cluster names are limited to 100."""
 
 ADDRESS_MAX = 300
-"""Characters of an address: a name of the DNS, and a port."""
+"""Maximum characters in an address: enough for a DNS name and a port."""
 
 
 def pack_member(member: Member) -> list[object]:
@@ -61,7 +60,7 @@ def pack_member(member: Member) -> list[object]:
 
 
 def unpack_member(value: object) -> Member:
-    """Return the record that an array holds."""
+    """Validate and decode a member record."""
     node_id, address, labels, incarnation, hosts, hosts_by_value, leaving, key, has_record, store = array_of(value, 10)
     if not isinstance(labels, dict) or len(cast("dict[object, object]", labels)) > LABELS_MAX:
         raise ValueError("labels are not a map, or too many")
@@ -80,7 +79,7 @@ def unpack_member(value: object) -> Member:
 
 
 def array_of(value: object, length: int | None = None, most: int = 1 << 20) -> list[object]:
-    """Return the value as an array, of this length if one is given, and not too long."""
+    """Validate an array of at most `most` elements, and of exactly `length` if given."""
     if not isinstance(value, list):
         raise ValueError("not an array")
     fields = cast("list[object]", value)
@@ -92,35 +91,35 @@ def array_of(value: object, length: int | None = None, most: int = 1 << 20) -> l
 
 
 def number_of(value: object) -> int:
-    """Return the value as a number from 0 to 2^63."""
+    """Validate an integer from 0 to 2^63 - 1."""
     if type(value) is not int or not 0 <= value < 1 << 63:
         raise ValueError("not a number from 0 to 2^63")
     return value
 
 
 def flag_of(value: object) -> bool:
-    """Return the value as a truth value."""
+    """Validate a bool."""
     if not isinstance(value, bool):
         raise ValueError("not a truth value")
     return value
 
 
 def key_of(value: object) -> bytes:
-    """Return the value as a key's fingerprint, or as none."""
+    """Validate a key fingerprint, which may be empty."""
     if not isinstance(value, bytes) or len(value) not in (0, KEY_BYTES):
         raise ValueError("not a key's fingerprint")
     return value
 
 
 def text_of(value: object, most: int = TEXT_MAX) -> str:
-    """Return the value as a text that is not too long."""
+    """Validate a string of at most `most` characters."""
     if not isinstance(value, str) or len(value) > most:
         raise ValueError("not a text, or a long one")
     return value
 
 
 def node_id_of(value: object) -> str:
-    """Return the value as a node's id."""
+    """Validate a node id."""
     text = text_of(value)
     if not 0 < len(text.encode()) <= ID_BYTES_MAX:
         raise ValueError("not a node id")
@@ -128,7 +127,7 @@ def node_id_of(value: object) -> str:
 
 
 def address_of(value: object) -> str:
-    """Return the value as an address that can be dialled."""
+    """Validate a ``host:port`` address with a non-zero port."""
     text = text_of(value, ADDRESS_MAX)
     if split_address(text)[1] == 0:
         raise ValueError("nobody can be dialled at port 0")

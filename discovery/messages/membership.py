@@ -1,8 +1,7 @@
-"""The words that members exchange. Values only; `codec` puts them into bytes.
+"""SWIM message types, and the envelope that wraps every membership message.
 
-Every message travels in an `Envelope`, which says who speaks and carries claims about
-others. Pings and gossip go by datagram or over TCP, the rest over TCP only, where the connection
-shows who speaks.
+An `Envelope` names the sender and piggybacks claims about other nodes. Pings and gossip use UDP or TCP. All other
+messages use TCP only, where the connection authenticates the sender.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Are you there? Only `target` answers, not whoever got its address since."""
+    """A liveness probe. Only the node `target` replies, not another node that has taken over its address."""
 
     seq: int
     target: str
@@ -37,21 +36,21 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """Yes: to the ping `seq`, or to the ping request of that number."""
+    """The successful reply to the `Ping` or `PingRequest` numbered `seq`."""
 
     seq: int
 
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """I am here, but the one that I was to ping in `seq` has not answered me yet."""
+    """A reply to the `PingRequest` numbered `seq`: the relay is alive, but the target has not answered yet."""
 
     seq: int
 
 
 @dataclass(frozen=True, slots=True)
 class PingRequest:
-    """Ping `target`, the run that I know of, for me, and answer under `seq`."""
+    """Asks the recipient to ping a run of `target` on the sender's behalf, and to reply with `seq`."""
 
     seq: int
     target: str
@@ -61,38 +60,38 @@ class PingRequest:
 
 @dataclass(frozen=True, slots=True)
 class Gossip:
-    """Nothing but the envelope's claims."""
+    """An empty message, sent only for the envelope's claims."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """The envelope's claims are all that I know; `wants_reply` asks for the same."""
+    """A full state sync: the envelope has all the sender's claims. `wants_reply` requests the recipient's."""
 
     wants_reply: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """To a stranger: we do not fit together; this is what I am."""
+    """Rejects a node of another cluster or protocol version, and states the sender's own."""
 
     cluster: str
     protocol: int
 
 
 DatagramMessage = Ping | Ack | Nack | PingRequest | Gossip
-"""What may come by datagram: it proves that a member speaks, and not which one."""
+"""Messages allowed over UDP. A datagram proves that some member sent it, but not which one."""
 
 Message = DatagramMessage | Exchange | Refused | AgreementMessage | Drained | DrainedSeen
 
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """What one datagram or one frame holds.
+    """The content of one datagram or TCP frame.
 
     Attributes:
-        sender: The speaker, as a claim that it is alive.
-        message: What it says.
-        claims: What it says of others, or believes of the one that it speaks to.
+        sender: The sending run, as a claim that it is alive.
+        message: The message.
+        claims: Piggybacked claims about other nodes, possibly including the recipient.
     """
 
     sender: Claim

@@ -1,1 +1,1 @@
-"""Which member owns which keys: the ring, groups of hosts, and the hand-off."""
+"""Ownership of actor keys: the hash ring, the hosts of each class, and partition hand-off between members."""

@@ -1,17 +1,15 @@
-"""Groups: which members may run a class, and which partitions of its keys each of them owns.
+"""Computes which members host an actor class, and which of its partitions each host owns.
 
-The members that host a class share its partitions by the ring over their ids. Everything here is a
-function of the view and of nothing else, so that every node gives the same answer without a word from
-another one. It is asked on two threads: the actors' loop aims messages by it, and the membership's thread
-opens and hands over partitions by it. Both must see the same owners, or an actor would wait for ever where
-no partition opens.
+A class's hosts divide its partitions by a hash ring over their ids. The result depends only on the view, so all nodes
+agree without communicating. The actor event loop uses it to route messages, and the membership thread to open and hand
+off partitions. Both must see the same owners, or a message could wait forever for a partition that never opens.
 
-A class that travels by its name is hosted by the members that say so in their record, which they do only
-for classes whose placement their labels match. Classes that travel by value are not in any record. Each
-belongs to a *group of travellers*: the members that take classes by value and carry the labels that the
-class wants, under a name of the group, ``@`` or ``@gpu=1``. All classes of such a group have one share.
+A class sent by name is hosted by the members that list it in their record. A member lists only classes whose placement
+matches its labels. Classes sent by value appear in no record. Each belongs to a *by-value group*, such as ``@`` or
+``@gpu=1``: the members that accept classes by value and have the required labels. All classes of a group use one
+`Share`.
 
-With a quorum (``split_brain="static:q"``) nobody owns anything in a view of fewer than `q` members.
+With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
 
 References:
     docs of the protocol: "Terms" (group, partition) and "Quorum lost for good, and split brain".
@@ -28,7 +26,7 @@ from .ring import SCHEME, VNODES, Ring
 from .table import PARTITIONS
 
 TRAVELLERS = "@"
-"""The group of the classes that travel by value and want no labels; the others' names begin with it, too."""
+"""The name of the by-value group that requires no labels, and the prefix of all other by-value groups."""
 
 Wanted = tuple[tuple[str, str], ...]
 """The labels that a member must carry."""
@@ -36,17 +34,17 @@ Wanted = tuple[tuple[str, str], ...]
 
 @lru_cache(maxsize=256)
 def owners_of(ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the owner of each partition among nodes; none without a node.
+    """Return the owner of each partition, or an empty tuple if there are no nodes.
 
     Args:
-        ids: Ascending.
+        ids: Node ids in ascending order.
     """
     return Ring(ids).owners if ids else ()
 
 
 @lru_cache(maxsize=1024)
 def share_of(ids: tuple[str, ...], node_id: str) -> int:
-    """Return the partitions that one of these nodes owns, as bits."""
+    """Return a bitmask of the partitions that `node_id` owns on the ring of `ids`."""
     bits = 0
     for partition, owner in enumerate(owners_of(ids)):
         if owner == node_id:
@@ -55,31 +53,31 @@ def share_of(ids: tuple[str, ...], node_id: str) -> int:
 
 
 def digest_of(split_brain: str) -> str:
-    """Return what all members must have in common: all that ownership rests on."""
+    """Return a digest of the settings that determine ownership, which all members must share."""
     return hashlib.sha256(f"{PARTITIONS} {VNODES} {SCHEME} {split_brain}".encode()).hexdigest()
 
 
 def travellers(wanted: Wanted) -> str:
-    """Return the name of the group of classes that travel by value and want these labels."""
+    """Return the name of the by-value group that requires these labels."""
     return TRAVELLERS + ",".join(f"{name}={value}" for name, value in wanted)
 
 
 class Groups:
-    """The groups that one node knows."""
+    """Maps actor classes and known by-value groups to their hosts."""
 
     def __init__(self, quorum: int = 0) -> None:
-        """Know the group of travellers that want nothing.
+        """Start with only the by-value group that requires no labels.
 
         Args:
-            quorum: Members that a view must have for anybody to own anything.
+            quorum: The minimum view size at which partitions have owners.
         """
         self.changed: Callable[[], None] = _ignore
-        """Is called when there is one more; it may be called before there is a view."""
+        """Called when a group is added, possibly before the first view."""
         self.quorum = quorum
-        self._wanted: Mapping[str, Wanted] = {TRAVELLERS: ()}  # replaced, never changed: two threads read it
+        self._wanted: Mapping[str, Wanted] = {TRAVELLERS: ()}  # copy on write: two threads read it
 
     def learn(self, wanted: Wanted) -> str:
-        """Know the group of travellers that want these labels; return its name. On the actors' loop."""
+        """Register the by-value group for these labels and return its name. Call on the actor event loop."""
         name = travellers(wanted)
         if name not in self._wanted:
             self._wanted = {**self._wanted, name: wanted}
@@ -101,15 +99,15 @@ class Groups:
         return hosts
 
     def shares_of(self, view: View, node_id: str) -> dict[str, int]:
-        """Return for each class and group that a node owns something of its partitions, as bits."""
+        """Return a bitmask of the node's partitions for each class and group in which it owns any."""
         shares = {name: share_of(ids, node_id) for name, ids in self.hosts(view).items() if node_id in ids}
         return {name: bits for name, bits in shares.items() if bits}
 
 
 def _takes(member: Member, wanted: Wanted) -> bool:
-    """Return whether a member takes classes by value that want these labels."""
+    """Return whether a member accepts classes by value and has the required labels."""
     return member.hosts_by_value and all(member.labels.get(name) == value for name, value in wanted)
 
 
 def _ignore() -> None:
-    """Tell nobody."""
+    """Do nothing; the default for `Groups.changed`."""

@@ -1,21 +1,18 @@
-"""The hand-off of partitions between members: who may run what, when the view changes. A pure core.
+"""Hands partitions over between members when the view changes. No I/O.
 
-For each class that a member may run it keeps a `Share`: which partitions are open here, and which
-are on their way in or out. What a view does to a partition is in `ON_VIEW`. A partition opens when
-every other member of the view has said, under this view or a later one, that nothing of it is left
-there (`Drained`), or is proven dead, or has released its lease. Whoever is not in the view needs no
-word: the view was not decided before its lease was over. No timer opens anything.
+A member keeps a `Share` for each class, with the state of every partition. `ON_VIEW` lists the transitions. A partition
+opens once every other member has reported it drained (`Drained`, under this view or a later one), is proven dead, or
+has released its lease. Nodes outside the view need not report, because their leases ended before the view was decided.
+A timeout never opens a partition.
 
-A word names the partitions that drain, whatever the class: a class may wait for another one's slow
-turn in the same slice of the circle, one in 1024, and the word stays small. What is open at its
-sender is not named. It belongs there under the sender's view, so it is nobody else's under that one;
-and a member that is behind and owns it in an older view has been waited for before it was opened.
+A report lists the draining partitions of all classes together. This keeps it small, but a class may wait for another
+class's slow turn in the same partition (one of 1024). Partitions open at the sender are not listed. They have no other
+owner in the sender's view, and the sender waited for any owner from an older view before opening them.
 
-Invariant, in one lineage: an effect of an activation that was opened in view m never comes
-after one that was opened in a later view.
+Invariant within a lineage: an effect of an activation opened in view m never follows an effect of an activation opened
+in a later view.
 
-Not decided here: how an activation is drained, and the lease, which is checked at each turn and
-each effect besides.
+The runtime drains the activations, and separately checks the lease before each turn and each effect.
 
 References:
     docs of the protocol: "Hand-off".
@@ -44,26 +41,26 @@ ON_VIEW = {
     (Place.DRAINING, True): Place.DRAINING,
     (Place.DRAINING, False): Place.DRAINING,
 }
-"""What becomes of a partition when a view is installed that gives it to this member, or does not."""
+"""Maps (partition state, whether the new view assigns the partition to this member) to the next state."""
 
 ON_EMPTY = {True: Place.OPENING, False: Place.REMOTE}
-"""What a draining partition becomes when nothing of it is left here: it may have come back meanwhile."""
+"""The next state of a fully drained partition, by whether it has since been assigned to this member again."""
 
 _ALL = (1 << PARTITIONS) - 1
 
 Shares = Callable[[View, str], Mapping[str, int]]
-"""Gives for each class the partitions that a node owns under a view, as bits."""
+"""A function from a view and a node id to a bitmask of the node's partitions for each class."""
 
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """I have installed the view `number`, and what I hold of others' is in exactly the partitions of `held`.
+    """Reports that the sender has installed view `number` and is still draining exactly the partitions in `held`.
 
     Attributes:
         lineage: The view's lineage.
         number: The view's number.
-        seq: Grows with each word of this run, so that the last one counts.
-        held: Bit p stands for partition p.
+        seq: Increases with each new report of the sending run. The highest wins.
+        held: A bitmask in which bit p stands for partition p.
     """
 
     lineage: str
@@ -74,10 +71,9 @@ class Drained:
 
 @dataclass(frozen=True, slots=True)
 class DrainedSeen:
-    """Your word of that number has arrived.
+    """Acknowledges the `Drained` report `seq` of the run `who`.
 
-    It names the run that spoke: another one may be heard at that address by now, and must not
-    take this for an answer to its own word.
+    The run is named so that a later run at the same address does not mistake the acknowledgement for its own.
     """
 
     who: Identity
@@ -86,7 +82,7 @@ class DrainedSeen:
 
 @dataclass(frozen=True, slots=True)
 class Tell:
-    """Send this to a member of the view."""
+    """Effect: send a hand-off message to a member of the view."""
 
     member: Member
     message: Drained | DrainedSeen
@@ -94,7 +90,7 @@ class Tell:
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """Run what belongs to these partitions of a class from now on; as bits."""
+    """Effect: start serving the partitions in this bitmask for the class or group `name`."""
 
     name: str
     partitions: int
@@ -104,15 +100,15 @@ HandoffEffect = Tell | Open
 
 
 class Handoff:
-    """One member's part in handing partitions over."""
+    """One member's state machine for opening and draining partitions."""
 
     def __init__(self, shares_of: Shares, profile: Profile, rng: random.Random) -> None:
-        """Start with nothing.
+        """Start with no view and no partitions.
 
         Args:
-            shares_of: What a node owns under a view; a pure function, the same on every node.
-            profile: The protocol's numbers.
-            rng: Where chance comes from.
+            shares_of: Returns a node's partitions under a view. Must be pure, and the same on every node.
+            profile: The protocol's timing parameters.
+            rng: Source of randomness.
         """
         self.shares: dict[str, Share] = {}
         self._shares_of = shares_of
@@ -129,23 +125,23 @@ class Handoff:
 
     @property
     def is_fenced(self) -> bool:
-        """Whether no view is followed at present."""
+        """Whether no view is installed, as at the start and after `fence`."""
         return self._view is None
 
     @property
     def held(self) -> int:
-        """The partitions of others of which something may be here, as bits."""
+        """A bitmask of the partitions that are still draining here, in any class."""
         held = 0
         for share in self.shares.values():
             held |= share.draining
         return held
 
-    # What happens
+    # Events
 
     def install(self, view: View, me: Identity, now: float) -> list[HandoffEffect]:
-        """Follow a view that holds this member, or look again at what it gives to it."""
+        """Install a view that includes this member, or recompute its partitions under the same view."""
         if me != self._me or self._view is None or view.lineage != self._view.lineage:
-            # Who joins may hear what others have drained before it hears of the view; they repeat it only later.
+            # Keep reports that reached a joining node before its first view, to avoid waiting for their retry.
             words = {who: word for who, word in self._words.items() if word.lineage == view.lineage}
             self.fence()
             self._me, self._words = me, words
@@ -159,7 +155,7 @@ class Handoff:
         return [*self._announce(now), *self._open()]
 
     def _take_over(self, name: str, number: int) -> None:
-        """Do what `ON_VIEW` says to all partitions of a class."""
+        """Apply `ON_VIEW` to all partitions of a class."""
         share = self.shares.get(name)
         if share is None:
             share = self.shares[name] = Share()
@@ -171,8 +167,8 @@ class Handoff:
         share.opening = (share.opening | (_ALL & ~known)) & mine
 
     def fence(self) -> None:
-        """This run is over: all that was here is gone, and none of it was handed over."""
-        for share in self.shares.values():  # others read them
+        """Close all partitions without a hand-off, because this run has ended."""
+        for share in self.shares.values():  # clear in place: other objects hold references
             share.open = share.opening = share.draining = 0
         self._me = self._view = None
         self._words.clear()
@@ -181,21 +177,21 @@ class Handoff:
         self._repeat_at = float("inf")
 
     def excuse(self, who: Collection[Identity]) -> list[HandoffEffect]:
-        """These are proven dead or have released their lease; no word of theirs is needed."""
+        """Set the runs that need not report, because they are proven dead or have released their lease."""
         excused = frozenset(who)
-        if excused == self._excused:  # nearly always, and this is called for each message
+        if excused == self._excused:  # fast path: this method is called for every message
             return []
         self._excused = excused
         return self._open()
 
     def emptied(self, now: float) -> list[HandoffEffect]:
-        """An activation of a draining partition has ended: see what is left."""
+        """Recheck the draining partitions after an activation in one of them has ended."""
         if self._view is None or not self._settle():
             return []
         return [*self._announce(now), *self._open()]
 
     def _settle(self) -> bool:
-        """Do what `ON_EMPTY` says to what has drained; return whether that was anything."""
+        """Apply `ON_EMPTY` to the fully drained partitions; return whether there were any."""
         has_settled = False
         for name, share in self.shares.items():
             drained = share.drained
@@ -206,7 +202,7 @@ class Handoff:
         return has_settled
 
     def receive(self, message: Drained | DrainedSeen, sender: Identity) -> list[HandoffEffect]:
-        """React to another member's word, or to its receipt of mine."""
+        """Handle another member's report or acknowledgement."""
         view = self._view
         member = view.member(sender[0]) if view is not None else None
         if isinstance(message, DrainedSeen):
@@ -219,21 +215,21 @@ class Handoff:
         if known is None or message.seq > known.seq:
             self._words[sender] = message
         if member is None or member.identity != sender:
-            # It is ahead of this member, who will need its word under a view that names it.
+            # The sender has a newer view. Its report is kept for when this member installs that view.
             return []
         return [Tell(member, DrainedSeen(sender, message.seq)), *self._open()]
 
-    # Time
+    # Timers
 
     def tick(self, now: float) -> list[HandoffEffect]:
-        """Repeat what nobody has acknowledged."""
+        """Resend the current report to members that have not acknowledged it, if a retry is due."""
         return self._tell(now) if now >= self._repeat_at else []
 
     def next_deadline(self) -> float:
         """Return when `tick` must be called again at the latest."""
         return self._repeat_at
 
-    # What follows
+    # Reporting and opening
 
     def _announce(self, now: float) -> list[HandoffEffect]:
         self._seq += 1
@@ -252,7 +248,7 @@ class Handoff:
         return (m for m in members if (who := m.identity) != self._me and who not in self._excused)
 
     def _open(self) -> list[HandoffEffect]:
-        """Open what waits for nobody any more."""
+        """Open the OPENING partitions that no other member holds any more."""
         if self._view is None or not any(share.opening for share in self.shares.values()):
             return []
         clear = _ALL & ~self._waiting()
@@ -266,7 +262,7 @@ class Handoff:
         return effects
 
     def _waiting(self) -> int:
-        """Return the partitions of which another member holds something, or may for all that is known."""
+        """Return a bitmask of the partitions that another member may still hold."""
         assert self._view is not None, "without a view nothing opens"
         waiting = 0
         for member in self._others():

@@ -1,29 +1,27 @@
-"""The ring: which node owns which key, computed and never looked up.
+"""The consistent hash ring that maps actor keys to nodes.
 
-A key is hashed to 64 bits; the hash falls into one of 1024 even slices of the circle, its
-*partition*; a partition belongs to the node whose *virtual node* comes first clockwise from
-the slice's start. Partitions are what views, leases and hand-off speak of: few enough to
-list, and fixed, so that a key's partition never changes while its owner may.
+A key is hashed to 64 bits. The hash falls into one of 1024 equal slices of the ring, the key's *partition*. A partition
+belongs to the node whose *virtual node* comes first clockwise from the slice's start. Ownership and hand-off work on
+partitions, because they are few enough to list and a key's partition never changes.
 
 Invariants:
 
-* The owners are a pure function of the *set* of node ids: no order, process, platform or
-  Python version enters. Every node of a view computes the same ring and needs no word from
-  another one. The golden values in the tests guard this: a change of them is a change of the
-  protocol, which the config hash of a view has to tell.
-* A node that joins only takes partitions, and a node that leaves only gives its own away:
-  a virtual node never moves, so nothing changes hands between two nodes that stay.
-* Keys of different types are different keys (``"1"``, ``1`` and ``b"1"``), and the encoding
-  of a tuple can be read in one way only, so that no two keys share an activation.
+* Owners depend only on the *set* of node ids, not on order, process, platform or Python version. All nodes of a view
+  compute the same ring without communicating. Golden values in the tests guard this: changing them changes the
+  protocol, and must change the configuration digest too.
+* A joining node only gains partitions, and a leaving node only gives up its own. Virtual nodes never move, so no
+  partition moves between two remaining nodes.
+* Keys of different types differ (``"1"``, ``1`` and ``b"1"``), and tuples are encoded unambiguously, so no two keys
+  share an activation.
 
-Instead of one sorted list of all virtual nodes, each node's *reach* is kept: for every
-partition the clockwise distance to the nearest virtual node of that node. The owner is the
-least of a column, the replicas are the next ones. Of a ring that differs by one node from one of the last ones only
-that node's row is looked at: that is what a view costs all members in the same moment.
+Instead of one sorted list of virtual nodes, the ring keeps each node's *reach*: for every partition, the clockwise
+distance to the node's nearest virtual node. The node with the smallest distance is the owner, and the next ones are the
+replicas. A ring that differs from a recent ring by one node is computed incrementally, because all members pay this
+cost at the same moment on a view change.
 
 References:
     Karger et al. "Consistent Hashing and Random Trees". STOC 1997, section 4.
-    DeCandia et al. "Dynamo". SOSP 2007, section 6.2, strategy 3: even partitions.
+    DeCandia et al. "Dynamo". SOSP 2007, section 6.2, strategy 3: equal-sized partitions.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ from ringcast.values import dataclass
 from .table import PARTITIONS
 
 Key: TypeAlias = "str | int | bytes | UUID | tuple[Key, ...]"
-"""What can name an actor beside its class."""
+"""The value that identifies an actor within its class."""
 
 
 VNODES = 256
@@ -51,28 +49,28 @@ _CIRCLE = 1 << 64
 _PARTITION_SHIFT = 64 - (PARTITIONS.bit_length() - 1)
 _LENGTH = struct.Struct(">BQ")
 KEY_BYTES_MAX = 1024
-"""Bytes of a key as it is hashed: a key is a name, and many are kept."""
+"""Maximum bytes in an encoded key. Keys are identifiers, and a node keeps many in memory."""
 _SHORT = (KEY_BYTES_MAX - _LENGTH.size) // 4
-"""Characters that cannot take more, whatever they are."""
+"""A string of up to this many characters always fits into `KEY_BYTES_MAX`."""
 
 _KEY_PERSON = b"ringcast key 1"
 _VNODE_PREFIX = b"ringcast vnodes 1\0"
 SCHEME = f"{_KEY_PERSON.decode()}, {_VNODE_PREFIX.decode()}"
-"""Names the hashes; nodes with different ones do not agree on owners."""
+"""Identifies the hash functions. Nodes with different schemes would disagree on owners."""
 
 
 def check_key(key: object) -> None:
-    """Refuse what cannot be a key.
+    """Validate an actor key.
 
-    Equal keys name the same actor, so a subclass (a `StrEnum` member, a named tuple) is as good
-    as its base; a bool is refused, because ``True == 1`` would make it the same actor as 1.
+    Equal keys name the same actor, so a subclass (a `StrEnum` member, a named tuple) is equivalent to its base type. A
+    bool is rejected, because ``True == 1`` would make it the same actor as 1.
 
     Raises:
-        TypeError: If `key`, or a part of it, is neither str, int, bytes, UUID nor a tuple of them, or if it
-            takes more than `KEY_BYTES_MAX`.
+        TypeError: If `key`, or a part of it, is not a str, int, bytes, UUID or tuple of these, or if its encoding
+            exceeds `KEY_BYTES_MAX`.
     """
     if (type(key) is str and len(key) <= _SHORT) or (type(key) is int and -_CIRCLE < key < _CIRCLE):
-        return  # most are: need not be encoded to be measured
+        return  # fast path: certainly small enough, so skip encoding
     _check_parts(key)
     size = len(_encode(cast("Key", key)))
     if size > KEY_BYTES_MAX:
@@ -93,7 +91,7 @@ def _check_parts(key: object) -> None:
 
 
 def _encode(key: Key) -> bytes:
-    """Return `key` as tag, length and content: injective, since each part says where it ends."""
+    """Encode `key` as tag, length and content. The length prefixes make the encoding injective."""
     match key:
         case str():
             tag, content = b"s", key.encode("utf-8", "surrogatepass")
@@ -109,18 +107,18 @@ def _encode(key: Key) -> bytes:
 
 
 def key_hash(class_name: str, key: Key) -> int:
-    """Return where an actor stands on the circle: 64 bits, the same in every process.
+    """Return an actor's 64-bit position on the ring, which is the same in every process.
 
     Args:
         class_name: The actor class's name on the wire.
-        key: A key that `check_key` lets pass.
+        key: A key that passes `check_key`.
     """
     digest = hashlib.blake2b(_encode(class_name) + _encode(key), digest_size=8, person=_KEY_PERSON).digest()
     return int.from_bytes(digest, "big")
 
 
 def partition_of(hash64: int) -> int:
-    """Return the slice, 0 to 1023, that a 64-bit hash falls into."""
+    """Return the partition, 0 to 1023, that a 64-bit hash falls into."""
     return hash64 >> _PARTITION_SHIFT
 
 
@@ -133,37 +131,37 @@ def _reach(node_id: str, partitions: int, vnodes: int) -> array[int]:
     stream = hashlib.shake_128(_VNODE_PREFIX + node_id.encode("utf-8", "surrogatepass")).digest(8 * vnodes)
     points = sorted(struct.unpack(f">{vnodes}Q", stream))
     width = _CIRCLE // partitions
-    first = {point // width: point for point in reversed(points)}.get  # in each partition that has one
+    first = {point // width: point for point in reversed(points)}.get  # the first vnode in each partition
     nearest = points[0] + _CIRCLE
     reach = [(nearest := first(one, nearest)) - one * width for one in range(partitions - 1, -1, -1)]
     return array("Q", reversed(reach))
 
 
 def foresee(node_id: str) -> None:
-    """Work out now what a ring with this node will take: with the view that has it, everyone has much to do."""
+    """Cache a node's ring positions in advance, to save time during the view change that adds the node."""
     _reach(node_id, PARTITIONS, VNODES)
 
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """The owners among some nodes, and how far from each partition's start their vnodes lie."""
+    """Each partition's owner among `nodes`, and the distance from the partition's start to the owner's vnode."""
 
     nodes: frozenset[str]
     owners: tuple[str, ...]
     distances: list[int]
 
     def with_(self, node: str, reach: Sequence[int]) -> _Table:
-        """Return the table with one node more."""
+        """Return a new table with `node` added."""
         owners, distances = list(self.owners), list(self.distances)
         pairs = zip(reach, distances, strict=True)
         for partition in [at for at, (mine, theirs) in enumerate(pairs) if mine <= theirs]:
-            # Where ids ascend the first of equals is the owner.
+            # The lower node id wins a tie.
             if reach[partition] < distances[partition] or node < owners[partition]:
                 distances[partition], owners[partition] = reach[partition], node
         return _Table(self.nodes | {node}, tuple(owners), distances)
 
     def without(self, node: str, reaches: Sequence[tuple[str, Sequence[int]]]) -> _Table:
-        """Return the table with one node less; of the others their reaches are given, ids ascending."""
+        """Return a new table without `node`. `reaches` has the remaining nodes, in ascending order of id."""
         owners, distances = list(self.owners), list(self.distances)
         for partition, owner in enumerate(self.owners):
             if owner == node:
@@ -172,13 +170,13 @@ class _Table:
 
 
 _RECENT = 8
-"""Tables that are kept to begin a new one with; there is one for each set of hosts."""
+"""Number of tables cached for incremental updates. Each set of hosts has its own table."""
 _recent: tuple[_Table, ...] = ()
-"""Replaced as a whole: rings are computed on two threads."""
+"""The cached tables. Copy on write, because two threads compute rings."""
 
 
 def _table(nodes: tuple[str, ...], partitions: int, vnodes: int) -> _Table:
-    """Return the table of these nodes, ids ascending."""
+    """Return the ownership table for `nodes`, which must be sorted."""
     global _recent
     wanted = frozenset(nodes)
     made: _Table | None = None
@@ -194,7 +192,7 @@ def _table(nodes: tuple[str, ...], partitions: int, vnodes: int) -> _Table:
                 made = known.without(node, [(one, _reach(one, partitions, vnodes)) for one in nodes])
     if made is None:
         columns = zip(*(_reach(node, partitions, vnodes) for node in nodes), strict=True)
-        # `index` finds the first of equals, and nodes ascend: that breaks ties by node id.
+        # `index` finds the first minimum and `nodes` is sorted, so the lower node id wins a tie.
         found = [(least := min(column), nodes[column.index(least)]) for column in columns]
         made = _Table(wanted, tuple(owner for _, owner in found), [distance for distance, _ in found])
     if is_usual:
@@ -203,7 +201,7 @@ def _table(nodes: tuple[str, ...], partitions: int, vnodes: int) -> _Table:
 
 
 class Ring:
-    """Who owns each partition, for one set of nodes. Immutable.
+    """An immutable assignment of partitions to a set of nodes.
 
     Attributes:
         nodes: The node ids, ascending and distinct.
@@ -214,15 +212,15 @@ class Ring:
     nodes: tuple[str, ...]
 
     def __init__(self, node_ids: Sequence[str], partitions: int = PARTITIONS, vnodes: int = VNODES) -> None:
-        """Take the nodes; nothing is computed yet.
+        """Create a ring. Owners are computed on first use.
 
         Args:
-            node_ids: At least one; order and repetition do not matter.
-            partitions: Even slices of the circle, at least 1.
+            node_ids: At least one id. Order and duplicates do not matter.
+            partitions: Number of equal slices, at least 1.
             vnodes: Virtual nodes per node, at least 1.
 
         Raises:
-            ValueError: If there is no node.
+            ValueError: If `node_ids` is empty.
         """
         if not node_ids:
             raise ValueError("a ring needs at least one node")
@@ -233,9 +231,9 @@ class Ring:
 
     @property
     def owners(self) -> tuple[str, ...]:
-        """The owner of each partition, by partition.
+        """The owners' ids, indexed by partition.
 
-        About 5 ms, once, for 50 nodes that were seen before, and 0.2 ms where one has come or gone.
+        The first access takes about 5 ms for 50 cached nodes, or 0.2 ms if a recent ring differs by one node.
         """
         if self._owners is None:
             self._owners = _table(self.nodes, self._partitions, self._vnodes).owners
@@ -246,9 +244,6 @@ class Ring:
         return self.owners[partition]
 
     def successors(self, partition: int, n: int) -> list[str]:
-        """Return the first `n` distinct nodes clockwise from `partition`, its owner first.
-
-        Fewer where the ring has fewer nodes.
-        """
+        """Return up to `n` distinct nodes clockwise from `partition`, its owner first."""
         distances = ((_reach(node, self._partitions, self._vnodes)[partition], node) for node in self.nodes)
         return [node for _, node in sorted(distances)[:n]]

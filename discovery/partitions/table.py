@@ -1,22 +1,21 @@
-"""What of one class may run here: the table that the membership's thread and the actors' loop share.
+"""The partition table of one actor class, shared by the membership thread and the actor event loop.
 
-A class's keys fall into partitions. Each partition is in one of four places, as this node sees it:
+On each node, a partition is in one of four states:
 
-* ``REMOTE``: others run it.
-* ``OPENING``: it belongs here, but somebody may still run something of it; messages wait.
-* ``OPEN``: this node runs it, as long as it has a lease.
-* ``DRAINING``: it belongs to somebody else now; what runs may end, nothing begins.
+* ``REMOTE``: another node owns it.
+* ``OPENING``: this node owns it, but another node may still have activations in it. Messages wait.
+* ``OPEN``: this node serves it while holding a lease.
+* ``DRAINING``: it was reassigned. Existing activations may finish, and no new ones start.
 
-The places are three sets of bits, so that a view changes all of them at once. Each part has one
-writer: the membership's thread writes the places (`Handoff` does); the actors' loop writes how many
-activations there are. Neither waits for the other, so the order of their steps is what keeps an
-activation from beginning in a partition that is given away at that moment:
+The states are stored as three bitmasks, so a view updates all partitions at once. Only the membership thread
+(`Handoff`) writes the states, and only the event loop writes the activation counts. There is no lock. The order of
+steps prevents an activation from starting in a partition that is being handed off:
 
-* the loop counts its activation first and looks at the place then, and takes it back if it may not;
-* the thread changes the place first and looks at the count then.
+* The event loop increments the count, then reads the state, and undoes the increment if the partition is not open.
+* The membership thread changes the state, then reads the count.
 
-Whichever of the two is first, one of them sees the other. Nothing begins while a partition drains,
-so a count of zero that the thread sees then stays zero until the place changes.
+In any interleaving, at least one thread sees the other's write. No activation starts in a draining partition, so once
+the membership thread has seen it empty, it stays empty until its state changes.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from collections.abc import Iterator
 __all__ = ["PARTITIONS", "Place", "Share", "bits_of"]
 
 PARTITIONS = 1024
-"""Slices of the circle of hashes; a power of two."""
+"""Number of slices of the hash ring; a power of two."""
 
 
 class Place(enum.IntEnum):
-    """Where a partition is, as one member sees it."""
+    """The state of a partition on one member."""
 
     REMOTE = 0
     OPENING = 1
@@ -40,30 +39,30 @@ class Place(enum.IntEnum):
 
 
 class Share:
-    """The places of one class's partitions, and how many activations run in each.
+    """The state and activation count of each partition of one class.
 
     Attributes:
-        open: Bit p stands for partition p, here and in the others.
-        opening: Those that wait to be open.
-        draining: Those that are given away and of which something may be left.
-        number: Of the view by which this is so. Written when what that view takes away is closed, and before what it
-            gives opens: so what is found open between two looks at the same number is open under that view.
+        open: Bitmask of the OPEN partitions; bit p stands for partition p.
+        opening: Bitmask of the OPENING partitions.
+        draining: Bitmask of the DRAINING partitions.
+        number: The number of the view that these states reflect. It is written after lost partitions close and before
+            gained ones open. A partition seen open between two reads of the same number is open under that view.
     """
 
     __slots__ = ("draining", "number", "open", "opening", "running")
 
     def __init__(self) -> None:
-        """Start with everything elsewhere."""
+        """Start with all partitions REMOTE."""
         self.open = 0
         self.opening = 0
         self.draining = 0
         self.number = 0
         self.running = [0] * PARTITIONS
 
-    # On the actors' loop
+    # On the actor event loop
 
     def enter(self, partition: int) -> bool:
-        """Count an activation in; return whether it may begin."""
+        """Count a new activation if the partition is open; return whether the activation may start."""
         self.running[partition] += 1
         if self.open >> partition & 1:
             return True
@@ -71,27 +70,27 @@ class Share:
         return False
 
     def leave(self, partition: int) -> bool:
-        """Count an activation out; return whether the membership's thread waits for it."""
+        """Count an activation's end; return whether a draining partition is now empty."""
         self.running[partition] -= 1
         return bool(self.draining >> partition & 1) and self.running[partition] == 0
 
-    # On the membership's thread
+    # On the membership thread
 
     @property
     def drained(self) -> int:
-        """The partitions that drain and in which nothing runs any more.
+        """A bitmask of the draining partitions that have no activations left.
 
-        To be asked when a partition begins to drain, and whenever `leave` said so: a report that
-        was under way may be older than the place is now.
+        Read this when a partition starts draining and whenever `leave` has returned True. The notification alone is not
+        enough, because the state may have changed since it was sent.
         """
         if not self.draining or not any(self.running):
             return self.draining
         return sum(1 << partition for partition in bits_of(self.draining) if self.running[partition] == 0)
 
-    # On either
+    # On either thread
 
     def place(self, partition: int) -> Place:
-        """Return where a partition is at this moment."""
+        """Return a partition's current state."""
         if self.open >> partition & 1:
             return Place.OPEN
         if self.draining >> partition & 1:
@@ -100,7 +99,7 @@ class Share:
 
 
 def bits_of(bits: int) -> Iterator[int]:
-    """Yield the numbers of the bits that are set, from the lowest."""
+    """Yield the indices of the set bits, lowest first."""
     while bits:
         lowest = bits & -bits
         yield lowest.bit_length() - 1

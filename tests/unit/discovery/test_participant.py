@@ -1,4 +1,4 @@
-"""What the parts of one node's membership tell each other; the other members are played by hand."""
+"""Tests of how `Participant` connects its state machines, with scripted messages from the other members."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def view(number: int, *members: Member) -> View:
 
 
 class Bench:
-    """One participant, and the classes that are known to it."""
+    """One participant and its known actor classes."""
 
     def __init__(self, me: Member = ME, record: Record | None = None, *, is_alone: bool = False) -> None:
         self.now = NOW
@@ -69,7 +69,7 @@ class Bench:
         )
 
     def shares_of(self, view: View, node_id: str) -> dict[str, int]:
-        """Give all to the first in order of ids who does not leave."""
+        """Assign all partitions to the member with the lowest id that is not leaving."""
         first = min((member.id for member in view.members if not member.leaving), default="")
         return dict.fromkeys(self.names, ALL if first == node_id else 0)
 
@@ -88,7 +88,7 @@ class Bench:
 
 
 def member(*others: Member) -> Bench:
-    """Return one whom the view 5 has let in with these others; it has heard of all."""
+    """Return a participant admitted by view 5 with `others`, all of which it has seen."""
     bench = Bench()
     bench.hear(others[0], Gossip(), *map(claim, others))
     bench.hear(others[0], Meet(X, 5, 3, True, True, (others[0].address,)))
@@ -97,7 +97,7 @@ def member(*others: Member) -> Bench:
     return bench
 
 
-# ---- words and whose they are -----------------------------------------------------------------------
+# Messages and their senders
 
 
 def test_what_only_a_connection_can_vouch_for_is_not_taken_from_a_datagram() -> None:
@@ -138,9 +138,9 @@ def test_a_member_speaks_with_the_key_that_the_view_pins() -> None:
     assert isinstance(warning, Warn)
     assert (warning.member, warning.address) == ("b", "b:1")
     assert "second process" in warning.what
-    assert bench.core.objection(hello, KEYS["c"], NOW) == []  # refused again, and not said again
+    assert bench.core.objection(hello, KEYS["c"], NOW) == []  # refused again, without a second warning
     assert bench.core.stats()["keys_refused"] == 2
-    assert bench.core.objection(Envelope(claim(C), Gossip()), KEYS["c"], NOW) is None  # of whom no view tells
+    assert bench.core.objection(Envelope(claim(C), Gossip()), KEYS["c"], NOW) is None  # not in any view
 
 
 def test_a_record_must_show_the_key_that_was_proved() -> None:
@@ -160,7 +160,7 @@ def test_another_key_is_taken_for_a_later_run_only_when_the_one_before_is_not_th
     assert bench.core.objection(Envelope(claim(B), Gossip()), KEYS["d"], NOW) is not None
 
 
-# ---- what one part learns the others know ------------------------------------------------------------
+# Effects routed between the state machines
 
 
 def test_alone_it_founds_opens_all_and_has_a_lease() -> None:
@@ -170,7 +170,7 @@ def test_alone_it_founds_opens_all_and_has_a_lease() -> None:
     assert install.view.members == (ME,)
     assert of(Open, effects) == [Open("Actor", ALL)]
     assert of(LeaseUntil, effects)[-1].until == pytest.approx(NOW + LOCAL.lease)
-    assert of(Send, effects) == []  # what it says to itself stays here
+    assert of(Send, effects) == []  # self-addressed messages are delivered internally
     assert bench.core.shares["Actor"].open == ALL
     assert bench.core.watched == []
     stats = bench.core.stats()
@@ -264,7 +264,7 @@ def test_every_member_is_watched_by_every_voter() -> None:
     assert member(*many).core.watched == []  # the first seven vote, and this node is the last
 
 
-# ---- ends of connections, and of runs --------------------------------------------------------------------
+# Closed connections and ended runs
 
 
 def test_a_connection_that_ends_and_an_address_that_refuses_are_asked_about_and_prove_a_death() -> None:

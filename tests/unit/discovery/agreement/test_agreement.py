@@ -1,4 +1,4 @@
-"""One node's agreement, with the other members played by hand."""
+"""Tests of one node's `Agreement`, with scripted messages from the other members."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def of(kind: type[E], effects: Iterable[Effect]) -> list[E]:
 
 
 class Bench:
-    """One core; its words to itself are local calls, those to others are kept."""
+    """Drives one `Agreement`, delivering its messages to itself and collecting the others."""
 
     def __init__(self, me: Member = ME, record: Record | None = None, founding: Founding | None = None) -> None:
         self.now = NOW
@@ -85,7 +85,7 @@ class Bench:
         return self.core.council
 
     def local(self, effects: Iterable[Effect]) -> list[Effect]:
-        """Carry out what the node says to itself and writes down; return the rest."""
+        """Carry out self-addressed messages and disk writes; return the remaining effects."""
         queue, rest = list(effects), list[Effect]()
         while queue:
             effect = queue.pop(0)
@@ -121,7 +121,7 @@ class Bench:
 
 
 def member(*others: Member, me: Member = ME) -> Bench:
-    """Return a node that a decided view has just let in, with these others; all seem alive."""
+    """Return a node just admitted to a view with `others`, all of which appear alive."""
     bench = Bench(me)
     bench.believe(*map(claim, others))
     bench.hear(others[0], Meet(X, 5, 3, True, True, (others[0].address,)))
@@ -140,7 +140,7 @@ def alone(me: Member = ME) -> Bench:
     return bench
 
 
-# Birth
+# Founding and joining
 
 
 def test_lineages_born_earlier_are_lower() -> None:
@@ -294,7 +294,7 @@ def test_a_silent_member_is_left_out_after_its_lease() -> None:
     asked = [effect.message for effect in of(Send, promised) if isinstance(effect.message, Accept)]
     six = view(6, ME, B)
     assert {question.view for question in asked} == {six}
-    # It was renewed when it was last heard, and that promise is over by now.
+    # The promise from the member's last renewal has expired by now.
     effects = bench.hear(B, Accepted(X, 6, ballot))
     assert of(InstallView, effects) == [InstallView(six)]
     assert {e.address for e in of(Send, effects) if isinstance(e.message, Decided)} == {"b:1", "c:1"}
@@ -332,7 +332,7 @@ def test_an_acceptance_that_comes_too_early_is_answered_when_the_promise_is_over
     assert bench.said(B, Accept(X, 6, ballot, view(6, junior, B), ())) == []
     assert bench.said(C, Renew(X, 5, 7)) == [("c:1", NotRenewed(X, 5, Denial.FROZEN))]
     answer = ("b:1", Accepted(X, 6, ballot))
-    # The proposer repeats itself, so this voter leaves it the time.
+    # The proposer is still retrying, so this voter delays its own ballot.
     while bench.now < NOW + P - 0.1:
         assert answer not in bench.told(0.1)
         assert bench.said(B, Accept(X, 6, ballot, view(6, junior, B), ())) == []
@@ -494,7 +494,7 @@ def test_a_ballot_waits_for_the_answer_of_its_dead() -> None:
     assert bench.said(B, question) == [("c:1", Proof(X, C.identity))]
     assert bench.said(D, Alive(X, D.identity)) == []
     assert bench.said(C, Alive(X, C.identity)) == [("b:1", Nack(X, 6, question.ballot, None, (C.identity,)))]
-    # No answer in time: it is dead, for all that is known here.
+    # The probe timed out, so this voter accepts the death.
     bench = member(B, C)
     bench.core.evidence.connected(C.identity, "c:1")
     bench.hear(B, question)
@@ -523,7 +523,7 @@ def test_a_restarted_voter_goes_back_to_its_lineage() -> None:
         ("b:1", Nack(X, 6, Ballot(3, "b", 2), Ballot(4, "b", 2), ()))
     ]
     assert bench.said(B, Renew(X, 5, 3)) == [("b:1", Renewed(X, 5, 3))]
-    # It may skip views, for it held nothing under them; it votes as long as its id is named.
+    # A restarted voter may skip views, having held nothing under them. It votes while its id is in the view.
     bench.hear(B, Decided(X, (view(8, ME, C),)))
     assert (bench.council.view.number, bench.core.view) == (8, None)
     effects = bench.hear(B, Decided(X, (view(9, B, C, again),)))

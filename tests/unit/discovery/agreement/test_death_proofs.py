@@ -113,7 +113,7 @@ def test_proof_is_withdrawn_and_gathered_again() -> None:
     assert evidence.proven == {}
     assert evidence.tick(NOW + 1 + LOCAL.lease) == [Check(AT)]
     assert evidence.refused(AT, NOW + 3) == [X]
-    # Of one whose connection never ended there is nothing to gather.
+    # No proof starts for a run whose connection never closed.
     evidence.replaced(("y", 1), NOW)
     evidence.withdraw(("y", 1), NOW)
     assert evidence.proven == {}

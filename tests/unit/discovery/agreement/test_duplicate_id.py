@@ -1,4 +1,4 @@
-"""Which of two processes with one id ends, and who is asked before anything is believed."""
+"""Tests of which process stops when two share an id, and of the probes that precede the decision."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_the_other_is_asked_as_long_as_it_answers() -> None:
     one.hear(OLDER, meet(3), NOW)
     assert one.next_deadline() == NOW
     assert one.tick(NOW) == [Send("m:4", Exchange(True))]
-    assert not one.outranks(ME, meet(1), NOW)  # how it stands is asked anew
+    assert not one.outranks(ME, meet(1), NOW)  # the duplicate's lineage state must be fetched again
     assert one.tick(NOW) == []
     assert one.tick(NOW + 2 * PATIENCE) == []
     assert one.next_deadline() == float("inf")
@@ -105,7 +105,7 @@ def test_a_third_node_shows_whom_it_refuses_where_the_member_is_and_says_so_once
     contests.settle(held.identity)
     contests.settle(LATER.identity)
     assert not contests.is_refused(LATER.identity, NOW + PATIENCE)
-    # Of an older run the member need not be dialled: it is later, so it was there last.
+    # A claim by an older run needs no reconnection to the member, which is the later run.
     assert contests.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
 
 

@@ -127,7 +127,7 @@ def test_a_lineage_that_more_than_half_of_its_voters_have_left_is_given_up() -> 
     assert made.lineage is None
     assert not made.is_due(NOW + 1 + WINDOW - 0.01)
     assert said(made.tick(NOW + 1))[0][1] == hello(ME, "m")
-    made.on_left(Z, NOW + 1)  # nothing is aimed at
+    made.on_left(Z, NOW + 1)  # there is no target lineage
 
 
 def test_who_applies_has_no_vote_in_that_lineage() -> None:

@@ -81,7 +81,7 @@ def test_a_member_keeps_its_place_without_a_store_that_is_not_the_others() -> No
     assert View("x", 3, (A, mine, C)).store == "one"
     assert made.apply(late, NOW)
     assert made.wish((), NOW) == (A, mine, replace(late, store=""))
-    assert made.wish({mine.identity}, NOW) == (A, late)  # nobody else has one any more
+    assert made.wish({mine.identity}, NOW) == (A, late)  # no other member has a store any more
 
 
 def test_no_run_is_admitted_twice_nor_an_older_one() -> None:
@@ -92,7 +92,7 @@ def test_no_run_is_admitted_twice_nor_an_older_one() -> None:
     assert not made.apply(replace(C, incarnation=19), NOW)
     log.append(View("x", 4, (A, B)))
     made.install(NOW)
-    # What it applied for as a member is forgotten with it.
+    # A removed member's application is dropped too.
     assert [member.identity for member in made.applicants(NOW)] == [("c", 20)]
     assert not made.apply(D, NOW)
     assert not made.apply(replace(D, incarnation=8), NOW)
@@ -148,7 +148,7 @@ def test_who_has_not_spoken_yet_is_where_others_hear_it() -> None:
     assert made.address_of(B) == "b:2"
     assert made.heard(claim(replace(moved, address="b:3", incarnation=8)), NOW)
     assert made.address_of(B) == "b:3"
-    # Where an earlier run was heard says nothing of one that the view names.
+    # An earlier run's address does not apply to the run in the view.
     assert made.address_of(replace(B, incarnation=9, address="b:4")) == "b:4"
 
 

@@ -37,7 +37,7 @@ class Bench:
         return said(self.proposer.consider(agenda, A.identity, self.now))
 
     def wait(self, agenda: Agenda = AGENDA) -> list[AgreementMessage]:
-        """Go to the next deadline and return what is said there."""
+        """Advance to the next deadline and return the messages sent."""
         self.now = self.proposer.next_deadline()
         return self.consider(agenda)
 

@@ -22,7 +22,7 @@ def accept(counter: int, view: View = SAME, dead: tuple[Identity, ...] = ()) -> 
 
 
 def settled() -> Voter:
-    """Return a voter whose promises of the beginning are over at `NOW`."""
+    """Return a voter whose initial lease promises have expired at `NOW`."""
     return Voter(LOCAL, VIEW, NOW - P)
 
 
@@ -113,7 +113,7 @@ def test_a_vote_that_could_not_be_written_seals_and_freezes_nobody() -> None:
     voter.take_back(written)
     assert [voter.renew(who.identity, (), NOW) for who in (A, C)] == [None, None]
     assert voter.record(7) == written
-    # What was cast, and is on disk, stays; and so does what another ballot still asks for.
+    # A stored vote survives the rollback, and so does the freeze of a held ballot.
     assert voter.accept(accept(2), "a:1", (), NOW) == Accepted("x", 4, ballot(2))
     written = voter.record(7)
     assert voter.accept(accept(3, WITHOUT_C), "a:1", (), NOW) is None

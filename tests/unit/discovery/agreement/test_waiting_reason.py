@@ -1,4 +1,4 @@
-"""What a node that waits says, and how often."""
+"""Tests of the reason that a waiting node reports, and of how often it is logged."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def core(record: Record | None = None, founding: Founding | None = None) -> Agre
 
 
 def founds(one: Agreement, until: float) -> bool:
-    """Return whether it begins a lineage of its own by then."""
+    """Return whether the node founds a lineage by `until`."""
     effects: list[Effect] = []
     now = NOW
     while now < until:

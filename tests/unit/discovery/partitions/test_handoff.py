@@ -23,7 +23,7 @@ ME, B, C = (Member(name, f"{name}:1", {}, i) for i, name in enumerate("mbc", 1))
 
 
 def shares_of(view: View, node_id: str) -> dict[str, int]:
-    """Of four partitions, the i-th belongs to the i-th member, counted around."""
+    """Assign four partitions to the members round-robin."""
     mine = [i for i in range(4) if view.members[i % len(view.members)].id == node_id]
     return {"Cart": sum(1 << i for i in mine)}
 
@@ -49,7 +49,7 @@ def drained(core: Handoff, sender: Member, number: int, held: int = 0, seq: int 
 
 
 def settled() -> Handoff:
-    """Return one of two members, whose partitions 0 and 2 are open, and an activation runs in each."""
+    """Return the hand-off of one of two members, with partitions 0 and 2 open and an activation in each."""
     core = handoff()
     core.install(view(1, ME, B), ME.identity, NOW)
     assert opened(drained(core, B, 1)) == [0, 2]
@@ -72,10 +72,10 @@ def test_nothing_opens_before_every_other_member_has_said_that_nothing_of_it_is_
     ]
     assert places(core) == [Place.OPENING, Place.REMOTE, Place.REMOTE, Place.OPENING]
     assert drained(core, B, 2) == [Tell(B, DrainedSeen(B.identity, 1))]
-    # Of an older view: it may hold anything by now.
+    # A report under an older view is not enough: its sender may hold anything by now.
     assert opened(drained(core, C, 1)) == []
     assert opened(drained(core, C, 2, held=0b1000, seq=2)) == [0]
-    # An older word that comes later counts for nothing.
+    # A delayed older report is ignored.
     assert opened(drained(core, C, 2, held=0, seq=1)) == []
     assert opened(drained(core, C, 3, held=0, seq=3)) == [3]
 
@@ -154,7 +154,7 @@ def test_a_word_is_repeated_until_it_is_seen() -> None:
     assert NOW + 0.75 * LOCAL.retry <= due <= NOW + 1.5 * LOCAL.retry
     assert core.tick(NOW) == []
     assert core.receive(DrainedSeen(ME.identity, 1), B.identity) == []
-    # This one was for an earlier run at the same address.
+    # This acknowledgement was for an earlier run at the same address.
     core.receive(DrainedSeen(("m", 0), 5), C.identity)
     assert core.tick(due) == [Tell(C, Drained("x", 2, 1, 0))]
     core.receive(DrainedSeen(ME.identity, 1), C.identity)
@@ -218,7 +218,7 @@ def test_the_sets_of_bits_follow_the_table() -> None:
         share = core.shares["Cart"]
         share.open, share.draining = int(before is Place.OPEN), int(before is Place.DRAINING)
         share.opening = int(before is Place.OPENING)
-        share.running[0] = 1  # so that what drains is not empty at once
+        share.running[0] = 1  # keeps the draining partition from being empty at once
         core.install(view(2, ME, B), ME.identity, NOW)
         assert share.place(0) is after
         if after is Place.DRAINING:

@@ -1,4 +1,4 @@
-"""The ring's values, written down: a change of any of them is a change of the protocol."""
+"""Tests of the hash ring. Changing any golden value here changes the protocol."""
 
 import enum
 import hashlib
@@ -117,7 +117,7 @@ def test_ring_of_nobody_is_refused() -> None:
 
 
 def test_owner_is_the_first_vnode_clockwise() -> None:
-    """The definition, spelled out with one sorted list of all virtual nodes."""
+    """Compare with a direct implementation that sorts all virtual nodes."""
     nodes, vnodes = ["a", "b", "c"], 16
     points = sorted(
         (int.from_bytes(digest[8 * i : 8 * i + 8], "big"), node)
@@ -142,7 +142,7 @@ def test_successors_begin_with_the_owner_and_end_with_the_nodes() -> None:
 
 @given(st.sets(st.integers(0, 11), min_size=1), st.lists(st.integers(0, 11), max_size=12))
 def test_owners_do_not_depend_on_the_rings_before(first: set[int], changes: list[int]) -> None:
-    """A ring that differs from a former one by a node is made of it; afresh it is the same."""
+    """An incrementally computed ring equals one computed from scratch."""
     nodes = set(first)
     for change in changes:
         if (nodes ^ {change}) != set():

@@ -1,4 +1,4 @@
-"""Two threads at one table: every step of one is interrupted by the whole of the other."""
+"""Tests of the lock-free partition table: one thread's operation is run before each step of the other's."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Step = Callable[[], None]
 
 
 class SteppedCounts(list[int]):
-    """A list that lets something happen before each access."""
+    """A list that calls a hook before each access."""
 
     step: Step = staticmethod(lambda: None)
 
@@ -31,7 +31,7 @@ class SteppedCounts(list[int]):
 
 
 class SteppedShare(Share):
-    """A share that lets something happen before each access to its places."""
+    """A `Share` that calls a hook before each access to its partition states."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class SteppedShare(Share):
 
 
 class Careless(SteppedShare):
-    """The mistake: it looks first, and counts then."""
+    """A deliberately wrong `Share` that reads the state before incrementing the count."""
 
     def enter(self, partition: int) -> bool:
         if not self.open >> partition & 1:
@@ -55,7 +55,7 @@ class Careless(SteppedShare):
 
 
 def interrupted(first: Callable[[], Any], other: Callable[[], Any], at: int, share: SteppedShare) -> tuple[Any, Any]:
-    """Run `first`, with `other` in the middle of it, before its access number `at`, or after it."""
+    """Run `first`, and run `other` before its access number `at`, or afterwards if there are fewer accesses."""
     accesses, results = 0, list[Any]()
 
     def step() -> None:
@@ -80,7 +80,7 @@ def a_share(kind: type[SteppedShare] = SteppedShare) -> SteppedShare:
 
 
 def give_away(share: Share) -> bool:
-    """What the membership's thread does with a partition that it loses; return whether it was seen empty."""
+    """Start draining a partition as the membership thread does; return whether it was seen empty."""
     share.draining |= share.open
     share.open = 0
     return bool(share.drained)
