@@ -119,7 +119,7 @@ class Client:
         arrivals = Incoming(me, host, router)
         router.host = router.routes.host = host
         router.routes.arrivals = arrivals
-        allowance = PeerLimits(
+        limits = PeerLimits(
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,
             in_flight_bytes=IN_FLIGHT_BYTES,
@@ -132,7 +132,7 @@ class Client:
             cast("list[str | Source]", where),
             papers,
             router,
-            partial(Connection, window=WINDOW_BYTES, allowance=allowance),
+            partial(Connection, window=WINDOW_BYTES, limits=limits),
             max_message_bytes,
         )
         router.routes.peers = self._uplink

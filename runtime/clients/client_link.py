@@ -1,13 +1,8 @@
-"""One client's connection, and its calls, at the client's gateway.
+"""The gateway's side of one client connection: admits the client's calls and relays them.
 
-Each call of the client becomes one of the node's own, a `Relayed`: it goes by the node's routes, under
-their credit, and its answers go back as they came, sealed. A told message is made the same way, so that
-what is under way for a client is known in full; its answer is not passed on, and its failure is a dead
-letter at the client.
-
-What a client can have this node keep is bounded here: calls under way and their bytes by number, for
-more are refused; nothing at all is kept for names of classes that no member hosts. The connection is
-read no further while its frames wait for their turn (`pace`), or while it does not take its answers.
+The memory that a client can occupy is bounded. Calls above the limits on number and bytes are refused, and nothing is
+stored for class names that no member hosts. Reading pauses while frames wait to be processed (see `pace`), and while
+the client is not reading its replies.
 """
 
 from __future__ import annotations
@@ -27,7 +22,7 @@ from ...actors.ref import display
 from ...security.identity import Identity
 from ..codec.decoded_size import PART, weigh_slowly
 from ..flow.in_flight import LIGHT
-from ..links.calls import Call, Parcel, Reader
+from ..links.calls import Parcel
 from ..links.link import Link
 from ..links.sealed_calls import PASSING, check_exposed, named_message, packed_caller
 from ..transport import frames as wire
@@ -35,6 +30,7 @@ from ..transport.connection import Connection
 from .budget import Part
 from .call_frame import CallFrame, frame_of, unpacker
 from .pace import LONG
+from .relayed_call import Receipt, Relayed
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -43,117 +39,22 @@ if TYPE_CHECKING:
     from .gateway import Gateway
 
 WEIGHED = 1024
-"""Bytes of arguments from which on it is looked at how much would be built of them."""
+"""Size of arguments, in bytes, above which their decoded size is estimated first."""
 PER_VALUE = 0.5e-6
 PER_BYTE = 1e-9
-"""Seconds that a value, or a byte, takes where it is decoded or sealed, which may be another node."""
+"""Estimated seconds to decode or seal a value and a byte, possibly on another node."""
 GRACE = 0.5
-"""Seconds after a call's limit for which its client may still ask where it is."""
+"""Seconds after a call's deadline during which the client can still ask where the call is."""
 PULL_MAX = 1024
 LINGER = 5.0
-"""Seconds for which a client that has to go still gets its answers."""
-
-
-class Receipt(asyncio.Future[None]):
-    """Is told when a client's message has found room, and gives its credit back."""
-
-    def __init__(self, call: Relayed) -> None:
-        """Belong to a call."""
-        super().__init__(loop=call.get_loop())
-        self._call = call
-
-    def set_result(self, result: None) -> None:
-        """There is room."""
-        if not self.done():
-            super().set_result(result)
-            self._call.client.grant_one(self._call.route.kind.name, self._call.route.key, self._call.route.node)
-
-    def set_exception(self, exception: type[BaseException] | BaseException) -> None:
-        """The message was refused."""
-        self.set_result(None)
-        assert isinstance(exception, BaseException)
-        self._call.fail(exception)
-
-
-class Relayed(Call):
-    """A call of a client, as one of this node's own; its answers go back to the client."""
-
-    __slots__ = ("asked", "client", "has_answer", "receipt", "size")
-
-    client: ClientLink
-    asked: int
-    """The number that the client knows it by; 0 for a told message."""
-    receipt: Receipt
-    size: int
-    """What it counts in its client's account: bytes of its arguments, and of what is kept for it."""
-    has_answer: bool
-
-    @property
-    def is_answered(self) -> bool:
-        """Whether a handler has returned: what it raised comes sealed, and looks like any other error."""
-        return self.has_answer
-
-    def set_result(self, result: Any) -> None:
-        """Pass the sealed answer on."""
-        self.has_answer = True
-        if self._is_over() and self.asked:
-            self.client.spend_on(result)
-            self.client.reply(self.asked, result)
-
-    def refuse(self, wire: list[Any], link: Link | None) -> None:
-        """Pass an error on as it came."""
-        self._refuse(wire)
-
-    def fail(self, error: BaseException) -> None:
-        """Pass on an error of this node."""
-        self._refuse(self.client.gateway.seals.error(error))
-
-    def _refuse(self, error: list[Any]) -> None:
-        client, message = self.client, self.message
-        if self._is_over():
-            if self.asked:
-                client.refuse(self.asked, error)
-            else:
-                client.send_frame([wire.LOST, message.class_name, message.name, self.route.key, str(error[1])])
-
-    def _is_over(self) -> bool:
-        """Note the end; return False if it was over before."""
-        if self.done():
-            return False
-        super().set_result(None)
-        self.client.over(self)
-        return True
-
-    @property
-    def accepted(self) -> Receipt:
-        """Its receipt."""
-        return self.receipt
-
-    def reader(self) -> Reader:
-        """Return itself: what a stream yields is passed on, too."""
-        return self
-
-    def feed(self, item: Any) -> None:
-        """Pass an item on."""
-        try:
-            if self.asked:
-                self.client.spend_on(item)
-                self.client.item(self.asked, item)
-        except CodecError as error:
-            self.fail(error)
-            self.client._router.abandon(self.number)
-
-    def end(self) -> None:
-        """Pass the end of a stream on."""
-        if self._is_over() and self.asked:
-            self.client.end(self.asked)
+"""Seconds for which a dismissed client still receives replies."""
 
 
 class ClientLink(Link):
     """This node's side of one client's connection."""
 
     def __init__(self, gateway: Gateway, client: Identity) -> None:
-        """Belong to a client who has proved who it is."""
+        """Create the link for an authenticated client."""
         kinds = gateway.host.kinds
         self._router = gateway.router
         super().__init__(
@@ -167,6 +68,7 @@ class ClientLink(Link):
             kinds.blob,
         )
         self.gateway = gateway
+        self.seals = gateway.seals
         self.client = client
         self.budget = gateway.budget_of(client)
         limit = gateway.config.client_in_flight_bytes
@@ -179,20 +81,20 @@ class ClientLink(Link):
         self._pending: deque[list[Any]] = deque()
         self._owed: dict[tuple[str, Any, str | None], int] = {}
         self._weighing: Generator[None, None, None] | None = None
-        """The look at a large call; frames behind it wait."""
+        """The size estimate in progress for a large call. Later frames wait for it."""
         self._is_held = False
-        """Whether the connection is not read for now."""
+        """Whether reading is paused."""
         self._end: asyncio.TimerHandle | None = None
-        """What closes the connection in time."""
+        """The timer that dismisses the client or closes the connection."""
         self._farewell = "it has said goodbye"
         self._closes: str | None = None
-        """Why the connection is closed as soon as what is to be written is written."""
+        """The reason for a close that is deferred until the queued frames are written."""
         self._has_left = False
         self.pledge = secrets.token_hex(16)
-        """Who names it in another connection is the client of this one."""
+        """A secret with which the client proves, on a later connection, that it owns this one."""
 
     def up(self, connection: Connection, codec: Codec, max_message: int) -> None:
-        """Take the connection; what it says is decoded by an unpacker that builds names, numbers and keys."""
+        """Attach the connection, with a restricted decoder that builds only names, numbers and keys."""
         super().up(connection, codec, max_message)
         connection.unpacker = connection.small_unpacker = unpacker(wire.MAX_BATCH)
         connection.short_unpacker = None
@@ -201,10 +103,10 @@ class ClientLink(Link):
         return None
 
     def _packed_error(self, error: CallError) -> list[Any]:
-        return self.gateway.seals.error(error)
+        return self.seals.error(error)
 
     def down(self, connection: Connection, why: str) -> None:
-        """Note the end: nobody waits for what is under way."""
+        """Detach the connection and cancel the client's pending asks."""
         if connection is not self.connection:
             return
         if self._end is not None:
@@ -214,11 +116,11 @@ class ClientLink(Link):
         super().down(connection, why)
         self.budget.links.discard(self)
         for call in list(self._asked.values()):
-            self._abandon(call)  # what was told goes on
+            self.abandon(call)  # tells are not cancelled
         self.gateway.gone(self, why)
 
     def expire_at(self, end: float) -> None:
-        """Dismiss the client when its certificate ends, in seconds since 1970."""
+        """Dismiss the client when its certificate expires at Unix time `end`."""
         when = datetime.fromtimestamp(end, UTC).isoformat(timespec="seconds")
         why = f"the credential has expired, at {when}; `ringcast secret issue` makes a new one"
         if self._end is not None:
@@ -226,12 +128,12 @@ class ClientLink(Link):
         self._end = self.loop.call_later(max(end - time(), 0.0), self.dismiss, why)
 
     def rest_on(self, client: Identity, end: float) -> None:
-        """The client has shown a new certificate, for answers that are due here: they may come until that ends."""
+        """Keep the connection open for pending replies until the client's new certificate expires at `end`."""
         self.client = client
         self.expire_at(end)
 
     def dismiss(self, why: str, seconds: float = LINGER) -> None:
-        """Tell the client to go elsewhere, and why; it has its answers first, if they come within `seconds`."""
+        """Ask the client to reconnect elsewhere, allowing `seconds` for pending replies."""
         if self._end is not None:
             self._end.cancel()
         self._end = self.loop.call_later(seconds, self.close, why)
@@ -239,21 +141,21 @@ class ClientLink(Link):
         self.send_frame([wire.BYE, why])
 
     def close(self, why: str) -> None:
-        """Close the connection once what was written has left."""
+        """Close the connection after writing the queued frames."""
         if self.connection is not None:
             self.flush()
             if self._out:
-                self._closes = why  # once there is a lease, or surely none
+                self._closes = why  # deferred until the lease is renewed or lost
             else:
                 self.down(self.connection, why)
 
     def go_on(self) -> None:
-        """The lease is back."""
+        """Resume writing now that the lease is renewed, and complete a deferred close."""
         super().go_on()
         self._close_now()
 
     def give_up(self) -> None:
-        """It is not."""
+        """Stop waiting for the lost lease, and complete a deferred close."""
         super().give_up()
         self._close_now()
 
@@ -262,25 +164,25 @@ class ClientLink(Link):
             self.close(self._closes)
 
     def _taken_leave(self) -> None:
-        """The client sends no more calls."""
+        """Handle the client's BYE: close as soon as no ask is pending."""
         self._has_left = True
         if not self._asked:
             self.close(self._farewell)
 
     def spend(self, seconds: float) -> None:
-        """Count time that a call takes elsewhere than in a step; a little is not counted."""
+        """Charge time spent outside a step to the client's quota, if it exceeds `LONG`."""
         if seconds > LONG:
             self.ration.spend(seconds, monotonic())
 
     def spend_on(self, sealed: Any) -> None:
-        """Count the time that it took to seal an answer."""
+        """Charge the estimated time for sealing a reply."""
         if isinstance(sealed, bytes):
             self.spend(len(sealed) * PER_BYTE)
 
     # ---- calls under way -----------------------------------------------------------------------------
 
     def over(self, call: Relayed) -> None:
-        """A call has ended, one way or another."""
+        """Release the resources of a call that has ended."""
         if call not in self.under_way:
             return
         self.under_way.discard(call)
@@ -289,10 +191,10 @@ class ClientLink(Link):
         self.budget.calls -= 1
         call.receipt.set_result(None)
         if self._has_left and not self._asked:
-            self.loop.call_soon(self.close, self._farewell)  # the answer leaves first
+            self.loop.call_soon(self.close, self._farewell)  # after the reply has been queued
 
     def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
-        """Give back the credit for one message; all of a tick leave together."""
+        """Return the credit for one message. Grants are batched per event loop iteration."""
         owed = self._owed
         if not owed:
             self.loop.call_soon(self._grant_all)
@@ -303,26 +205,26 @@ class ClientLink(Link):
         for (class_name, key, node), count in owed.items():
             self.send_frame([wire.GRANT, class_name, key, node, count])
 
-    def _abandon(self, call: Relayed) -> None:
-        """Cancel a call whose client is gone, or has cancelled it."""
+    def abandon(self, call: Relayed) -> None:
+        """Cancel a call without notifying the client."""
         self.over(call)
         self._router.abandon(call.number)
 
     def withdraw(self, call: Relayed, error: NotAllowed) -> None:
-        """End a call that the client may not make any more, and say so."""
+        """Fail and cancel a call that the client is no longer authorized to make."""
         call.fail(error)
         self._router.abandon(call.number)
 
     # ---- receiving -----------------------------------------------------------------------------------
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Take in frames; they are dealt with as the gateway's pace allows."""
+        """Queue frames to be processed at the gateway's pace."""
         was_idle = not self._pending and self._weighing is None
         for count, frame in enumerate(frames):
             if count == wire.BATCH_FRAMES:
                 raise CodecError(f"a batch of more than {count} frames")
             if frame[0] == wire.BULK:
-                self._expect(frame)  # at once: its pieces may be the very next bytes
+                self._expect(frame)  # not queued: the pieces may follow immediately
             else:
                 self._pending.append(frame)
         if was_idle and self._pending:
@@ -331,7 +233,7 @@ class ClientLink(Link):
             self.hold()
 
     def _expect(self, frame: list[Any]) -> None:
-        """A large call begins."""
+        """Prepare for a large call, unless the client is far over its budget."""
         if self.budget.bytes > 2 * self.gateway.config.client_in_flight_bytes:
             raise CodecError("it was asked to hold its messages back, and sends large ones")
         _, number, lengths = frame
@@ -339,11 +241,11 @@ class ClientLink(Link):
             self.connection.expect(number, lengths)
 
     def receive_bulk(self, head: bytes, buffers: list[bytes]) -> None:
-        """Take in a large call that is whole."""
+        """Queue a large call that has fully arrived."""
         self.receive((frame_of(head, buffers),))
 
     def step(self) -> bool:
-        """Deal with one frame, or with a part of a large one; return whether there is more."""
+        """Process one frame, or part of a large one. Return whether work remains."""
         connection = self.connection
         if connection is None:
             return False
@@ -363,7 +265,7 @@ class ClientLink(Link):
         return False
 
     def hold(self) -> None:
-        """Read no further, until all that came has had its turn and the client has taken its answers."""
+        """Pause reading until all queued frames are processed and the write buffer has drained."""
         connection = self.connection
         if not self._is_held and connection is not None and connection.transport is not None:
             self._is_held = True
@@ -382,7 +284,7 @@ class ClientLink(Link):
             connection.transport.resume_reading()
 
     async def _read_on_drained(self) -> None:
-        """Read on once the client has taken its answers."""
+        """Resume reading once the write buffer has drained."""
         await self.drained()
         if self._is_held and not self._pending and self._weighing is None:
             self._read_on()
@@ -399,9 +301,9 @@ class ClientLink(Link):
             case [wire.CANCEL, int() as number, bool() as expired]:
                 call = self._asked.get(number)
                 if call is not None and expired:
-                    call.deadline = 0.0  # where it is will be looked up at once, and told
+                    call.deadline = 0.0  # the next deadline check locates the call and reports to the client
                 elif call is not None:
-                    self._abandon(call)
+                    self.abandon(call)
             case [wire.PULL, int() as number, int() as count] if 0 < count <= PULL_MAX:
                 call = self._asked.get(number)
                 if call is not None:
@@ -416,7 +318,7 @@ class ClientLink(Link):
                 raise CodecError(f"a client has no business with {frame!r:.100}")
 
     def _weigh(self, frame: CallFrame) -> Generator[None, None, None]:
-        """See how much would be built of large arguments, in parts, and make the call if that is not too much."""
+        """Estimate the decoded size of large arguments step by step, then make or refuse the call."""
         config = self.gateway.config
         weighing, values = weigh_slowly(frame.sealed, config.client_decoded_bytes), 0
         try:
@@ -446,7 +348,7 @@ class ClientLink(Link):
             self._call(frame, values * PER_VALUE + len(frame.sealed) * PER_BYTE)
 
     def _call(self, frame: CallFrame, seconds: float = 0.0) -> None:
-        """Make a call for the client, if it is allowed; it takes its owner so many seconds to decode."""
+        """Relay a call if it is admitted. `seconds` is the estimated decoding time at the actor's owner."""
         asked = frame.number
         if asked in self._asked:
             raise CodecError(f"call {asked} was made before, and is not over")
@@ -478,9 +380,9 @@ class ClientLink(Link):
         self.budget.calls += 1
         if asked:
             self._asked[asked] = call
-        # A client's idempotency keys are its own: nobody else gets the reply that one remembers.
         if route.link is not None:
             self.spend(seconds)
+        # Idempotency keys are scoped by client name, so that no other client can fetch a stored reply.
         once = None if frame.idempotency_key is None else f"client {self.client.name}: {frame.idempotency_key}"
         meta = [frame.sealed, self._packed, not asked, None, None, 0, once]
         names = frame.class_name, frame.method
@@ -498,11 +400,11 @@ class ClientLink(Link):
         self._router.routes.send(route, parcel)
 
     def _admitted(self, frame: CallFrame) -> Message:
-        """Return what the call is of, if there is room for it and the rules allow it.
+        """Check limits and authorization, and return the message being called.
 
         Raises:
-            NotAllowed: Naming the rule.
-            CallError: Saying what there is too much of, or that nobody has such an actor.
+            NotAllowed: If a rule forbids the call.
+            CallError: If the client is over its budget, or no member hosts the actor.
         """
         self._check_room(frame)
         self.gateway.guard.check(self.client, frame.class_name, frame.key, frame.method)
@@ -548,13 +450,13 @@ class ClientLink(Link):
             self.log.debug("a call was refused", client=self.client.name, reason=str(error))
         self.grant_one(frame.class_name, frame.key, frame.node)
         if frame.number:
-            self.refuse(frame.number, self.gateway.seals.error(error))
+            self.refuse(frame.number, self.seals.error(error))
         else:
             self.send_frame([wire.LOST, frame.class_name, frame.method, frame.key, str(error)])
 
 
 def _deadline(frame: CallFrame, message: Message) -> float:
-    """Return when a client's call is given up here: its client keeps the limit itself, and asks where it is."""
+    """Return the gateway's deadline for a call. It is later than the client's, which enforces the timeout."""
     if not frame.number or frame.ttl_ms is None or message.streams:
         return float("inf")
     return monotonic() + frame.ttl_ms * 0.001 + GRACE

@@ -35,8 +35,9 @@ from ..transport.frames import framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .budget import Budget
-from .client_link import ClientLink, Relayed
+from .client_link import ClientLink
 from .pace import Pace, PacedTunnel, Ration
+from .relayed_call import Relayed
 from .uplink import check_protocol
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ import random
 import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
@@ -327,7 +327,7 @@ class Uplink:
             answer.set_result(None)
 
         def closed(connection: Connection, why: str) -> None:
-            if connection.link is not None:
+            if isinstance(connection.link, GatewayLink):
                 self._lost(connection.link, connection, why)
             elif not answer.done():
                 kind = HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable
@@ -381,11 +381,11 @@ class Uplink:
             self.router.routes.view_changed(0)  # all routes lead to the new link from now on
             self.connect()
 
-    def _lost(self, link: Link, connection: Connection, why: str) -> None:
+    def _lost(self, link: GatewayLink, connection: Connection, why: str) -> None:
         if link is self.gateway and link.connection is connection:
             self.log.info("disconnected", node=self.node, reason=why)
             self.node = None
-        self._dismissed.discard(cast("GatewayLink", link))
+        self._dismissed.discard(link)
         link.down(connection, why)
         self.connect()
 

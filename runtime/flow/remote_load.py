@@ -1,59 +1,63 @@
-"""Strain: what a node sees of an actor on another node that answers late, and what it still sends there.
+"""Load shedding at the caller, for an actor on another node that replies late.
 
-An actor that has more to do than it can answers ever later, until all that it begins is too late for whoever
-asked. Its queue cannot help: first come, first served, it hands out what has waited longest. So from the first
-call on that has waited for half of its limit, this node counts what it has under way there, and how quickly
-answers come. A new ask is refused at once, unsent, when those ahead of it would take more than a part of its limit.
-What is sent is answered in time, and what is refused has cost the owner nothing. Nothing is overtaken,
-for what was refused was never sent.
+An overloaded actor serves its oldest message first, so eventually every reply comes too late. Once a call has waited
+half its timeout, this node starts to track its pending calls to the actor and the rate of replies. A new ask is refused
+unsent if the calls ahead of it would use more than a fraction of its timeout. Admitted calls then finish in time,
+refused calls cost the owner nothing, and message order is preserved.
 
-A call that waited here for the actor to have room is asked again when its turn to be sent comes: what
-it has left then is less, and as much of the owner's queue is still ahead of it.
+A call that waited here for credit is checked again before it is sent. It has less time left by then, and the owner's
+queue is as long as before.
 
-Half of a limit may also have passed because the actor stood still, or because it takes that long and no longer. So
-until somebody had to be refused, or a limit has passed, the part is nearly all of the limit, and a few answers have to
-have come first. From then on it is less: the queue is to become short again.
+A long wait can also mean that the actor paused, or that its turns are just long. So until the first refusal or timeout,
+the fraction is close to 1 and a few replies must be seen first. Afterwards it is lower, to shrink the queue.
 
-By Little's law calls under way, divided by answers a second, are the time that a call takes. Each node that asks
-measures the answers that it gets itself, which are its part of what the actor can do; so many nodes together
-fill the queue as far as one alone would. Time counts only while something is under way: an actor that is asked
-seldom is not slow. Once a limit has passed, a strain of which nothing has been seen yet admits all, and one under which
-no answer comes admits less and less.
+By Little's law, latency is the number of pending calls divided by replies per second. Each node measures its own share
+of the actor's throughput, so many nodes together fill the queue no further than one would. Time counts only while calls
+are pending, so a rarely used actor does not look slow. After a timeout, an estimate without data admits every call, and
+one that sees no replies admits fewer and fewer.
 
-Told messages have no answer to measure. What can be measured is how quickly those find room that wait here for it, so
-they have a strain of their own: from the first on that has waited for half of its limit, who would not find room in
-time is refused at once. `read_only` calls do not wait for one another; a stream has a limit for each item. None of them
-is counted or refused.
+Tells have no replies. A separate estimate measures how quickly waiting tells are accepted. It starts once a tell has
+waited half its timeout, and refuses tells that would not be accepted in time. `read_only` calls run concurrently and
+streams have a timeout per item, so neither is counted or refused.
 
 References:
     J. D. C. Little, "A Proof for the Queuing Formula L = λW", Operations Research 9 (1961).
-    K. Nichols, V. Jacobson, "Controlling Queue Delay", ACM Queue 10 (2012): time in the queue is what counts, not
-    its length.
+    K. Nichols, V. Jacobson, "Controlling Queue Delay", ACM Queue 10 (2012): queueing time matters, not length.
 """
 
 from __future__ import annotations
 
 from asyncio import Future
+from collections.abc import Callable
 from time import monotonic
-from typing import Final
-
-from ..links.calls import Call
+from typing import Final, Protocol, Self
 
 EARLY: Final = 0.5
-"""Of its limit: an actor is watched when a call has waited for so much."""
+"""Tracking starts when a call has waited this fraction of its timeout."""
 FIRST_PART: Final = 0.85
-"""Of what is left of a call's limit: those ahead of it may take so much. The rest is for its own turn and the way."""
+"""Fraction of a call's remaining time that earlier calls may use. The rest is for its turn and the network."""
 PART: Final = 0.6
-"""The same, once a limit has passed or a call was refused: then the queue is to become shorter."""
+"""Replaces `FIRST_PART` after a timeout or refusal, to shrink the queue."""
 ENOUGH: Final = 4.0
-"""Answers from which on it is known how quickly they come, before anything was refused."""
+"""Replies needed to trust the measured rate before the first refusal."""
 FEW: Final = 4
-"""Calls under way, fewer than which are never too many: who asks then learns more from a limit that passes, and where
-the call was, than from a refusal, and hardly anything is saved by one."""
+"""With fewer pending calls, none is refused: it would save little, and a timeout tells the caller more."""
 HORIZON: Final = 1.0
-"""Seconds after which what was seen before counts half."""
+"""Busy seconds after which earlier measurements are halved in weight."""
 CALM: Final = 5.0
-"""Seconds without a refusal or a limit that passed, after which a strain is over."""
+"""Seconds without a refusal or timeout after which tracking ends."""
+
+
+class PendingCall(Protocol):
+    """The future of a call whose completion is measured."""
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the finished call got a reply from its handler."""
+        ...
+
+    def add_done_callback(self, callback: Callable[[Self], object], /) -> None:
+        """See `asyncio.Future`."""
 
 
 class RemoteLoad:
@@ -62,23 +66,23 @@ class RemoteLoad:
     __slots__ = ("_answered", "_busy", "_part", "_seen", "_until", "ahead")
 
     def __init__(self, now: float) -> None:
-        """Begin, at a monotonic time, with nothing seen."""
+        """Start measuring at monotonic time `now`."""
         self.ahead = 0
-        """Calls under way."""
+        """Number of pending calls."""
         self._answered = 0.0
         self._part = FIRST_PART
         self._busy = 0.0
-        """Seconds in which something was under way, while so many answers came."""
+        """Seconds with calls pending, over which `_answered` replies arrived."""
         self._seen = now
         self._until = now + CALM
 
     @property
     def wait(self) -> float:
-        """Seconds that those under way will take, or more."""
+        """A low estimate of the seconds that the pending calls will take."""
         return self.ahead * self._busy / (self._answered + 1.0)
 
     def admits(self, left: float, now: float, behind: int = 0) -> bool:
-        """Return whether a call is to be sent that has `left` seconds; so many of those under way are behind it."""
+        """Return whether to send a call with `left` seconds remaining and `behind` pending calls queued after it."""
         self._pass(now)
         if (self._part == FIRST_PART and self._answered < ENOUGH) or self.ahead - behind < FEW:
             return True
@@ -88,21 +92,21 @@ class RemoteLoad:
         return False
 
     def late(self, now: float) -> None:
-        """A limit has passed, or would have."""
+        """Record a timeout, or a refusal that avoided one."""
         self._part = PART
         self._until = now + CALM
 
     def is_over(self, now: float) -> bool:
-        """Return whether all has been well for a while."""
+        """Return whether `CALM` seconds have passed without a timeout or refusal."""
         return now >= self._until
 
-    def count(self, call: Call) -> None:
-        """Take a call as under way until it is done."""
+    def count(self, call: PendingCall) -> None:
+        """Count a call as pending until it is done."""
         self.ahead += 1
         call.add_done_callback(self._done)
 
     def count_teller(self, taken: Future[None]) -> None:
-        """Take a told message as waiting until it is taken, or refused."""
+        """Count a tell as pending until it is accepted or refused."""
         self.ahead += 1
         taken.add_done_callback(self._taken)
 
@@ -112,7 +116,7 @@ class RemoteLoad:
         if not taken.cancelled() and taken.exception() is None:
             self._answered += 1.0
 
-    def _done(self, call: Call) -> None:
+    def _done(self, call: PendingCall) -> None:
         self._pass(monotonic())
         self.ahead -= 1
         if call.is_answered:

@@ -1,74 +1,60 @@
-"""One TCP connection between two nodes: the handshake, batches of frames, pieces of large messages.
+"""One TCP connection to a peer: the handshake, batches of frames, and pieces of large messages.
 
-Batches are gathered by the link and written once per tick of the loop. A large message leaves in
-pieces, from where its buffers lie, and at most `window` bytes of pieces are under way: what is
-small waits behind little. The receiver keeps what arrives where it was read, and joins it once (`LargeIncoming`, `LargeReads`).
+The link collects frames and writes them as one batch per event loop iteration. A large message is sent in pieces,
+straight from its buffers. A window limits the unacknowledged bytes, so small messages never queue behind much data. The
+receiver leaves pieces where they were read and joins them once (`LargeIncoming`, `LargeReads`).
 
-Handshake: after the preamble both ends prove by TLS who they are. Then the dialler sends its hello,
-and the acceptor answers with its own or with a refusal that names both sides' values. Nothing is
-decoded before TLS is done and the peer's identity fits, and nothing but a hello before the hello.
+After the preamble, both ends authenticate with TLS. The connecting side then sends its hello. The accepting side
+replies with its own hello, or with a refusal that gives both sides' values. Nothing is decoded until the peer's
+identity has been verified, and the first batch must be a hello.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections import deque
 from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgpack
 
 from ringcast.errors import CodecError
 
 from ...discovery.msgpack_check import SMALL, look_through
-from ...discovery.transport.keepalive import GONE_AFTER, Pulse, pulse_of
-from ...discovery.transport.sockets import outlast
 from ...security.identity import Identity
 from ...security.trust import explained
 from ...security.tunnel import Tunnel
 from ..codec.codec import FrameUnpacker, claims_much
 from ..flow.in_flight import SMALL_BATCH
-from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, PIECE_BIT, PIECE_BYTES, PIECE_HEAD
+from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, MAX_HELLO, PIECE_BIT, PIECE_BYTES, PIECE_HEAD, hello_of
 from .large_messages import LargeIncoming, LargeOutgoing
 from .large_reads import LargeReads
+from .liveness import Liveness
 from .peer_limits import PeerLimits
+from .receiver import Receiver
 from .turn_effects import Effect
 
-if TYPE_CHECKING:
-    from ..links.link import Link
-
-MAX_HELLO = 16 * 1024
-"""Bytes of what is said before the link is up."""
 UNSENT_HELD = 8 << 20
-"""Bytes that the peer has not taken from which on new messages to it wait in their routes."""
+"""Size of the write buffer, in bytes, above which new messages to the peer wait in their routes."""
 LONG_LISTS = 16
-"""Batches that are looked through at once after one that had a longer list: such lists come in rows."""
+"""Number of batches that skip the short-list decoder after a long list, because long lists come in runs."""
 NIL = b"\xc0"
 _head = HEAD.pack
 _head_of = HEAD.unpack_from
-GRACE = 0.25
-"""Seconds in which what the socket holds already is read, if this node's loop stood still."""
 ACK_EVERY = 256 * 1024
-"""Bytes of a piece after which they are acknowledged, if more follows: it leaves while the rest still comes."""
+"""Bytes after which a partly received piece is acknowledged, so the next piece is sent while this one arrives."""
 QUICK = 0.002
-"""Seconds within which a window of pieces was taken in where the next one may be twice as large."""
+"""If a window of pieces is acknowledged within this many seconds, the next window is twice as large."""
 SHARED_WINDOW = 32 * 1024
-"""Bytes of pieces under way while small messages use the line, too: what a small one waits behind."""
+"""Window in bytes while small messages share the connection. It bounds the data that they queue behind."""
 SHARED_FOR = 1.0
-"""Seconds after a small message for which the line counts as shared."""
-LOOK_EVERY = 1.0
-"""Seconds between two looks at whether the other end's machine is there."""
+"""Seconds for which the connection counts as shared after a small message."""
 
 
 class Connection(asyncio.Protocol):
-    """The transport's side of a link.
-
-    `opened` is called when the peer may speak, TLS done; `greet` with the peer's hello, once; `closed`
-    with the reason, once.
-    """
+    """The asyncio protocol under a link: turns bytes into frames for a `Receiver`, and frames into bytes."""
 
     def __init__(
         self,
@@ -76,39 +62,39 @@ class Connection(asyncio.Protocol):
         greet: Callable[[Connection, dict[str, Any]], None],
         closed: Callable[[Connection, str], None],
         window: int,
-        allowance: PeerLimits,
+        limits: PeerLimits,
     ) -> None:
-        """Wait for a transport; then for the hello.
+        """Create a connection that has no transport yet.
 
         Args:
-            opened: Is called when the peer may speak.
-            greet: Is called with its hello.
-            closed: Is called with the reason.
-            window: Bytes of pieces that may be under way.
-            allowance: What the peer may cost.
+            opened: Called when the transport is ready, after the TLS handshake.
+            greet: Called once with the peer's hello.
+            closed: Called once with the reason why the connection ended.
+            window: Limit on unacknowledged bytes of large messages.
+            limits: The resource limits for this peer.
         """
         self._opened = opened
         self._greet = greet
         self._closed = closed
         self._window = window
-        self._allowance = allowance
+        self._limits = limits
         self.transport: asyncio.Transport | None = None
-        self.link: Link | None = None
+        self.link: Receiver | None = None
         self.identity: Identity | None = None
-        """Who the peer has proved to be; None without TLS."""
+        """The peer's authenticated identity; None without TLS."""
         self.error: Exception | None = None
-        """What ended the connection, if the peer did not just close it."""
+        """The exception that ended the connection; None after a clean close."""
         self.unpacker: FrameUnpacker | None = None
         self.small_unpacker: FrameUnpacker | None = None
-        """Decodes small batches without a look through them, since its lists are short."""
+        """Decodes small batches. Their lists cannot be long, so they need no validation pass."""
         self.short_unpacker: Callable[[], FrameUnpacker] | None = None
-        """Makes what decodes lists of up to `SHORT` elements; None where all larger batches are looked through."""
+        """Creates a decoder for lists of up to `SHORT` elements; None if every larger batch must be validated."""
         self._short: FrameUnpacker | None = None
         self._long_lists = 0
         self.batch_bytes = 0
-        """Bytes of what is taken in now: a batch, or a large message."""
+        """Size of the batch or large message that is being delivered."""
         self.room = 0
-        """Bytes of large messages that may be under way to the peer; one that is larger goes alone."""
+        """Total bytes of large messages that the peer accepts at once. A larger message is sent alone."""
         self.is_paused = False
         self._drained: asyncio.Future[None] | None = None
         self._buffer: bytearray | None = None
@@ -121,46 +107,43 @@ class Connection(asyncio.Protocol):
         self._sending = 0
         self._unsent = 0
         self._is_holding = False
-        self._half: asyncio.TimerHandle | None = None
-        self._pulse = Pulse()
-        self._look: asyncio.TimerHandle | None = None
-        self._last = 0.0
+        self._liveness = Liveness(limits.half_frame_timeout)
         self._bulks = 0
         self._in_flight = 0
         self._left_at = 0.0
-        """When pieces left last while none were under way."""
+        """Monotonic time at which pieces were last written into an empty window."""
         self._is_quick = False
         self._shared_until = 0.0
         self._came = 0
-        """Bytes of pieces that came and are not acknowledged yet."""
+        """Bytes of pieces received whose acknowledgement is not due yet."""
         self._taken = 0
-        """Those that are to be acknowledged now."""
+        """Bytes of pieces to acknowledge at the end of this read."""
         self._intake: LargeReads | None = None
 
     # ---- asyncio.Protocol --------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
+        """Store the transport and call `opened`."""
         self.transport = cast(asyncio.Transport, transport)
         if not isinstance(transport, Tunnel):
             self._intake = LargeReads(self, self.transport)
         self._opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the link, and wake whoever waits for room."""
+        """Wake the tasks waiting in `drained` and call `closed`."""
         self.transport = None
         self._is_holding = False
         self.resume_writing()
-        self._forget_timers()
+        self._liveness.stop()
         self.error = exc
         self._closed(self, "the peer closed it" if exc is None else explained(exc))
 
     def pause_writing(self) -> None:
-        """Note that the socket takes no more for now."""
+        """Record that the write buffer is full."""
         self.is_paused = True
 
     def resume_writing(self) -> None:
-        """Go on with what waited for the socket."""
+        """Resume the senders that waited for the write buffer to drain."""
         self.is_paused = False
         if self._is_holding and self.link is not None:
             self._is_holding = False
@@ -172,14 +155,14 @@ class Connection(asyncio.Protocol):
         self.go_on()
 
     async def drained(self) -> None:
-        """Wait until the socket takes more."""
+        """Wait until the write buffer has room."""
         if self.is_paused:
             if self._drained is None:
                 self._drained = asyncio.get_running_loop().create_future()
             await asyncio.shield(self._drained)
 
     def data_received(self, data: bytes | memoryview) -> None:
-        """Take in whole batches and pieces of pieces."""
+        """Deliver complete batches and collect pieces. Malformed data aborts the connection."""
         link = self.link
         if link is not None:
             link.hears()
@@ -193,7 +176,7 @@ class Connection(asyncio.Protocol):
                 and self._buffer is None
                 and not self._piece_left
                 and _head_of(data)[0] == size
-            ):  # one small batch and nothing else, as where one is asked at a time
+            ):  # fast path: exactly one small batch, typical of sequential asks
                 self._take_in(data[4:], size, link, unpacker)
             else:
                 self._parse(data)
@@ -211,10 +194,8 @@ class Connection(asyncio.Protocol):
             if link is not None:
                 link.heard()
             return
-        if self._buffer is not None or self._piece_left or self._incoming:  # `is_amid`, written out
-            self._last = monotonic()
-            if self._half is None:
-                self._watch_half(self._allowance.half_frame_timeout)
+        if self._buffer is not None or self._piece_left or self._incoming:  # inlined `is_mid_message`
+            self._liveness.expect_more(self)
             if self._piece_left >= PIECE_BYTES and self._intake is not None and self.transport is not None:
                 self._intake.begin()
         if self._taken and self.link is not None and self.transport is not None:
@@ -246,7 +227,7 @@ class Connection(asyncio.Protocol):
                     raise CodecError("a piece is longer than its message")
                 position = self._take_piece(view, position + 8)
                 continue
-            if size > (self._allowance.batch_bytes if self.link is not None else MAX_HELLO):
+            if size > (self._limits.batch_bytes if self.link is not None else MAX_HELLO):
                 raise CodecError(f"a batch of {size} bytes is too large")
             if end - position - 4 < size:
                 break
@@ -261,7 +242,7 @@ class Connection(asyncio.Protocol):
             self._buffer = bytearray(view[position:])
 
     def _take_piece(self, view: memoryview, position: int) -> int:
-        """Take in as much of the present piece as is there; return where it ends."""
+        """Consume the available bytes of the current piece and return the position after them."""
         chunk = view[position : position + self._piece_left]
         size = len(chunk)
         bulk = self._incoming[self._piece]
@@ -280,7 +261,7 @@ class Connection(asyncio.Protocol):
         link = self.link
         if link is None:
             self._greet(self, hello_of(batch))
-            self._settle_in()
+            self._liveness.start_probing(self)
             return
         unpacker = self.small_unpacker if size <= SMALL else None
         if unpacker is None:
@@ -294,12 +275,12 @@ class Connection(asyncio.Protocol):
             assert unpacker is not None
         self._take_in(batch, size, link, unpacker)
 
-    def _with_short_lists(self, batch: memoryview, link: Link) -> list[Any] | None:
-        """Return the frames of a batch whose lists have no more than `SHORT` elements each.
+    def _with_short_lists(self, batch: memoryview, link: Receiver) -> list[Any] | None:
+        """Decode a batch without a validation pass, provided that no list has more than `SHORT` elements.
 
-        None if one has more, or if anything is wrong: then nothing was taken in, and the usual way says what. That way
-        looks through what holds a byte that could begin a long list. Of 64 frames one nearly always does, in a number
-        for example, and the look takes a third of what decoding does.
+        Return None on a longer list or any error. Nothing has been delivered then, and the general path reports the
+        error. That path validates every batch with a byte that could start a long list. A batch of 64 frames nearly
+        always has one, in a number for example, and validation adds a third to the decoding time.
         """
         if self._long_lists:
             self._long_lists -= 1
@@ -310,21 +291,21 @@ class Connection(asyncio.Protocol):
             self._short = self.short_unpacker()
         unpacker = self._short
         link.codec.failure = None
-        with contextlib.suppress(Exception):  # a list was longer; whatever else it is, the usual way says it
+        with contextlib.suppress(Exception):  # usually a long list; the general path reports other errors
             unpacker.feed(batch)
             frames = list(unpacker)
-            unpacker.feed(NIL)  # a frame that has begun would go on with it
+            unpacker.feed(NIL)  # a truncated frame would swallow this sentinel
             if unpacker.unpack() is None and link.codec.failure is None:
                 return frames
         self._short = None
         self._long_lists = LONG_LISTS
         return None
 
-    def _take_in(self, batch: bytes | memoryview, size: int, link: Link, unpacker: FrameUnpacker) -> None:
+    def _take_in(self, batch: bytes | memoryview, size: int, link: Receiver, unpacker: FrameUnpacker) -> None:
         unpacker.feed(batch)
         self.batch_bytes = size
         link.receive(unpacker)
-        unpacker.feed(NIL)  # a frame that has begun would go on with it
+        unpacker.feed(NIL)  # a truncated frame would swallow this sentinel
         if unpacker.unpack() is not None:
             raise CodecError("a batch ends in the middle of a frame")
 
@@ -335,90 +316,49 @@ class Connection(asyncio.Protocol):
         self.batch_bytes = bulk.size
         self.link.receive_bulk(head, buffers)
 
-    def _watch_half(self, seconds: float, is_last_chance: bool = False) -> None:
-        self._half = asyncio.get_running_loop().call_later(seconds, self._look_at_half, is_last_chance)
-
-    def _look_at_half(self, is_last_chance: bool) -> None:
-        """Close if the peer has stopped in the middle of something."""
-        self._half = None
-        if self.transport is None or not self.is_amid:
-            return
-        limit = self._allowance.half_frame_timeout
-        if self.link is not None:  # who is gone is told by the membership, or by `_feel`
-            limit = max(limit, self.link.router.host.patience_with(self.link.peer))
-        silent = monotonic() - self._last
-        if silent < limit:
-            self._watch_half(limit - silent)
-        elif is_last_chance:
-            self.abort(f"it stopped in the middle of a frame for {limit:.3g} s")
-        else:  # it may be this node that stood still, and the rest may be in the socket
-            self._watch_half(GRACE, is_last_chance=True)
-
-    def _settle_in(self) -> None:
-        """The peer is known: from now on it may be too busy to read, and not gone."""
-        if self.transport is None or self.link is None:
-            return
-        sock = self.transport.get_extra_info("socket")
-        if sock is not None and pulse_of(sock):  # else only a short limit tells that a peer is gone
-            outlast(sock, self.link.router.host.busy_seconds)
-            self._look = asyncio.get_running_loop().call_later(LOOK_EVERY, self._feel, sock)
-
-    def _feel(self, sock: socket.socket) -> None:
-        """Close if nothing is heard any more of the machine at the other end."""
-        if self._pulse.is_gone(pulse_of(sock), monotonic()):
-            self.abort(f"its machine has not answered for {GONE_AFTER:.3g} s: it, or the way to it, is gone")
-        else:
-            self._look = asyncio.get_running_loop().call_later(LOOK_EVERY, self._feel, sock)
-
-    def _forget_timers(self) -> None:
-        for timer in (self._half, self._look):
-            if timer is not None:
-                timer.cancel()
-        self._half = self._look = None
-
     @property
-    def is_amid(self) -> bool:
-        """Whether the peer is in the middle of something: a batch, or a large message."""
+    def is_mid_message(self) -> bool:
+        """Whether a batch or a large message has been received only in part."""
         return self._buffer is not None or bool(self._piece_left or self._incoming)
 
     def settle(self) -> None:
-        """Let go of the memory that was read into."""
+        """Copy partly received messages out of the read buffer, so that the buffer can be reused."""
         for bulk in self._incoming.values():
             bulk.settle()
 
     @property
     def is_sending(self) -> bool:
-        """Whether pieces of a large message have still to be written, or the socket has not taken all."""
+        """Whether any large message is unfinished or the write buffer holds data."""
         unsent = self.transport.get_write_buffer_size() if self.transport is not None else 0
         return bool(self._outgoing or self._waiting or unsent)
 
     # ---- for the link --------------------------------------------------------------------------
 
     def expect(self, number: int, lengths: list[int]) -> None:
-        """A large message begins.
+        """Prepare to receive a large message that the peer has announced.
 
         Raises:
-            CodecError: If it is larger than this node takes.
+            CodecError: If the announcement is malformed or exceeds the peer's limits.
         """
         if type(number) is not int or type(lengths) is not list or not 0 < len(lengths) <= 10_000:
             raise CodecError("a large message of no parts, or of too many")
         if not all(type(length) is int and length >= 0 for length in lengths):
             raise CodecError("a large message whose parts have no lengths")
         bulk = LargeIncoming(lengths)
-        limit = self._allowance.message_bytes
+        limit = self._limits.message_bytes
         if not 0 < bulk.size <= limit:
             raise CodecError(f"a message of {bulk.size} bytes is larger than NodeConfig(max_message_bytes={limit})")
         coming = sum(other.size for other in self._incoming.values())
         if number in self._incoming or len(self._incoming) >= BULKS:
             raise CodecError(f"more than {BULKS} large messages at a time, or two of one number")
-        if coming and coming + bulk.size > self._allowance.in_flight_bytes:
+        if coming and coming + bulk.size > self._limits.in_flight_bytes:
             raise CodecError(f"large messages of {coming + bulk.size} bytes at a time")
         self._incoming[number] = bulk
         assert self.link is not None
         self.link.account.announce(bulk.size)
 
     def write(self, frames: list[bytes], is_traffic: bool = True) -> None:
-        """Write frames as one batch, or a few if they are many; `is_traffic` if they are about messages."""
+        """Write frames in one or more batches. `is_traffic` is False for control frames."""
         transport = self.transport
         if transport is None:
             return
@@ -439,9 +379,9 @@ class Connection(asyncio.Protocol):
         transport.write(b"".join(_batches(frames, total)))
 
     def _has_room(self, transport: asyncio.Transport) -> bool:
-        """Hold back what is new while the peer takes nothing, and give it up when its answers are too many."""
+        """Hold back new messages while the peer is not reading. Above the limit, abort and return False."""
         unsent = transport.get_write_buffer_size()
-        if unsent > self._allowance.unsent_bytes:
+        if unsent > self._limits.unsent_bytes:
             self.abort(f"it does not take its answers: {unsent} bytes wait for it")
             return False
         if unsent > UNSENT_HELD and not self._is_holding and self.link is not None:
@@ -465,20 +405,20 @@ class Connection(asyncio.Protocol):
         may_be_held: bool,
         effect: Effect | None = None,
     ) -> None:
-        """Begin to send a large message, when few enough are under way.
+        """Queue a large message. Sending starts when few enough others are in progress.
 
         Args:
-            number: From `next_bulk`.
-            announce: The frame that says what comes.
-            parts: The message.
-            sent: Is called when the last piece is written.
-            is_answer: Whether the peer has asked for it: then it counts as unsent.
-            may_be_held: Whether it waits while new messages to the peer are held back.
-            effect: What of a turn's it is, if it is.
+            number: The result of `next_bulk`.
+            announce: The packed BULK frame.
+            parts: The buffers of the message.
+            sent: Called when the last piece is written.
+            is_answer: Whether this is a reply, which counts towards `PeerLimits.unsent_bytes`.
+            may_be_held: Whether the message waits while new messages to the peer are held back.
+            effect: The turn effect that the message carries, if any.
         """
         size = sum(part.nbytes for part in parts)
         if is_answer:
-            if self._unsent and self._unsent + size > self._allowance.unsent_bytes:
+            if self._unsent and self._unsent + size > self._limits.unsent_bytes:
                 self.abort(f"it does not take its answers: large ones of {self._unsent + size} bytes wait for it")
                 return
             self._unsent += size
@@ -487,9 +427,9 @@ class Connection(asyncio.Protocol):
         self.go_on()
 
     def drop_effects(self) -> None:
-        """Send no more of what turns have said: the lease is lost.
+        """Drop the large messages produced by turns, because the lease is lost.
 
-        Of what has begun to leave the peer would wait for the rest, so then the connection ends.
+        If one is partly sent, abort the connection: the peer would otherwise wait for the rest.
         """
         if any(one.effect is not None for one in self._outgoing):
             self.abort("this node has lost its lease in the middle of a large message of one of its actors")
@@ -504,11 +444,11 @@ class Connection(asyncio.Protocol):
             one.sent()
 
     def _may_write(self) -> bool:
-        """Return whether large messages may leave now; else `go_on` or `drop_effects` follows."""
+        """Return whether the lease allows sending. If not, the link calls `go_on` or `drop_effects` later."""
         return self.link is None or self.link.may_write()
 
     def _begin(self, out: list[bytes | memoryview]) -> None:
-        """Announce the large messages that may be under way beside those that are."""
+        """Start as many queued large messages as the limits allow, appending their announcements to `out`."""
         is_held = self.link is not None and self.link.is_held
         while self._waiting and len(self._outgoing) < BULKS:
             begun = next((one for one in self._waiting if not (is_held and one.may_be_held)), None)
@@ -520,10 +460,10 @@ class Connection(asyncio.Protocol):
             out += (HEAD.pack(len(begun.announce)), begun.announce)
 
     def acknowledged(self, count: int) -> None:
-        """The peer has taken in `count` bytes of pieces.
+        """Handle the peer's acknowledgement of `count` bytes of pieces.
 
         Raises:
-            CodecError: If that is more than were under way.
+            CodecError: If fewer bytes were unacknowledged.
         """
         if type(count) is not int or not 0 < count <= self._in_flight:
             raise CodecError(f"it has taken in {count!r:.100} bytes of {self._in_flight} that are under way")
@@ -533,7 +473,7 @@ class Connection(asyncio.Protocol):
         self.go_on()
 
     def go_on(self) -> None:
-        """Write pieces, one of each large message in turn, while there is room under way: all with one write."""
+        """Fill the window with pieces of the large messages, round-robin, in a single write."""
         outgoing = self._outgoing
         if not (outgoing or self._waiting) or not self._may_write() or self.transport is None:
             return
@@ -566,14 +506,14 @@ class Connection(asyncio.Protocol):
             self.transport.writelines(out)
 
     def close(self) -> None:
-        """Close once what is written has left."""
+        """Close after flushing the write buffer."""
         if self.transport is not None:
             self.transport.close()
 
     def abort(self, why: str) -> None:
-        """Close at once, because of `why`."""
+        """Close immediately and report `why` as the reason."""
         transport, self.transport = self.transport, None
-        self._forget_timers()
+        self._liveness.stop()
         if transport is not None:
             transport.abort()
             self._closed(self, why)
@@ -581,7 +521,7 @@ class Connection(asyncio.Protocol):
 
 
 def _batches(frames: list[bytes], total: int) -> list[bytes]:
-    """Return frames with the heads of their batches, for one write: none in a small batch has to be weighed alone."""
+    """Split frames into length-prefixed small batches, so that the receiver need not measure each frame."""
     if total > SMALL_BATCH and len(frames) > 1:
         half = len(frames) // 2
         ahead, behind = frames[:half], frames[half:]
@@ -590,18 +530,5 @@ def _batches(frames: list[bytes], total: int) -> list[bytes]:
     return [HEAD.pack(total), *frames]
 
 
-def hello_of(batch: memoryview | bytes) -> dict[str, Any]:
-    """Return what a peer says first; nothing is built of what it only claims.
-
-    Raises:
-        ValueError: If it is no dict by names.
-    """
-    look_through(batch, depth=4)
-    hello: Any = cast(Any, msgpack).unpackb(batch, strict_map_key=True)
-    if not isinstance(hello, dict):
-        raise CodecError("it sent no hello")
-    return cast("dict[str, Any]", hello)
-
-
 def _ignore(connection: Connection, why: str) -> None:
-    """Stand in once the end was told."""
+    """Replace the `closed` callback after it has been called."""

@@ -51,6 +51,10 @@ from typing import Any, Final, cast
 
 import msgpack
 
+from ringcast.errors import CodecError
+
+from ...discovery.msgpack_check import look_through
+
 PROTOCOL: Final = (1, 1)
 """Lowest and highest protocol version that this code speaks."""
 
@@ -71,6 +75,8 @@ PIECE_BYTES: Final = 64 * 1024
 WINDOW: Final = 512
 """Messages that one node may have ungranted at one actor."""
 MAX_HOPS: Final = 4
+MAX_HELLO: Final = 16 * 1024
+"""Maximum size of a hello in bytes."""
 
 REQUEST: Final = 1
 REQUEST_X: Final = 2
@@ -100,3 +106,17 @@ def framed(hello: dict[str, Any]) -> bytes:
     """Return a hello, its length first."""
     body = cast("bytes", cast(Any, msgpack).packb(hello))
     return HEAD.pack(len(body)) + body
+
+
+def hello_of(batch: memoryview | bytes) -> dict[str, Any]:
+    """Decode a hello. Declared lengths are validated before anything is allocated for them.
+
+    Raises:
+        ValueError: If the bytes are malformed.
+        CodecError: If the value is not a dict.
+    """
+    look_through(batch, depth=4)
+    hello: Any = cast(Any, msgpack).unpackb(batch, strict_map_key=True)
+    if not isinstance(hello, dict):
+        raise CodecError("it sent no hello")
+    return cast("dict[str, Any]", hello)

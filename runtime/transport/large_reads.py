@@ -1,39 +1,64 @@
-"""Reading for a connection without TLS while large messages arrive.
+"""Zero-copy reads of large messages on connections without TLS.
 
-A transport makes a bytes object of each read: a copy, and memory that is asked for and given back all the time. So
-while pieces come, an `LargeReads` is the transport's protocol, and reads into a *basin*. What has come of a message stays
-there until it is whole, and is joined from there.
+A transport normally allocates a bytes object for each read and copies into it. While pieces arrive, `LargeReads`
+replaces the transport's protocol and reads into a reusable buffer. The pieces stay there until they are joined.
 
-A basin takes the memory that was written to, since it is mapped: nothing is spent on what a peer only claims. While
-nothing is on its way a connection has none.
+The buffer is memory-mapped, so only written pages use memory and a size that a peer merely announces costs nothing. An
+idle connection has no buffer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import mmap
-from typing import TYPE_CHECKING
+from typing import Protocol, cast
 
 from .large_messages import JOINED
 
-if TYPE_CHECKING:
-    from .connection import Connection
-
 ROOM = 64 * 1024
-"""Bytes that a read has room for, at least."""
+"""Minimum free bytes offered to a read."""
 BASIN = JOINED + ROOM
-"""Bytes of a basin: a message with one part that is joined fits."""
+"""Size of a read buffer. The largest part that is joined at its end fits in."""
 SPARE = 4
-"""Basins that are kept for who reads next."""
+"""Number of unused buffers kept for reuse."""
 
 _spare: list[memoryview] = []
 
 
-class LargeReads(asyncio.BufferedProtocol):
-    """Stands between a transport and its connection while large messages arrive."""
+class Consumer(Protocol):
+    """The `asyncio.Protocol` that `LargeReads` temporarily replaces and reads for."""
 
-    def __init__(self, connection: Connection, transport: asyncio.Transport) -> None:
-        """Wait until it is wanted."""
+    transport: asyncio.Transport | None
+
+    @property
+    def is_mid_message(self) -> bool:
+        """Whether a batch or a large message has been received only in part."""
+        ...
+
+    def settle(self) -> None:
+        """Copy partly received messages out of the read buffer."""
+
+    def data_received(self, data: memoryview) -> None:
+        """Consume a view of the read buffer."""
+
+    def eof_received(self) -> bool | None:
+        """See `asyncio.Protocol`."""
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """See `asyncio.Protocol`."""
+
+    def pause_writing(self) -> None:
+        """See `asyncio.Protocol`."""
+
+    def resume_writing(self) -> None:
+        """See `asyncio.Protocol`."""
+
+
+class LargeReads(asyncio.BufferedProtocol):
+    """The protocol between a transport and its connection while large messages arrive."""
+
+    def __init__(self, connection: Consumer, transport: asyncio.Transport) -> None:
+        """Stay inactive until `begin` is called."""
         self._connection = connection
         self._transport = transport
         self._basin: memoryview | None = None
@@ -41,18 +66,18 @@ class LargeReads(asyncio.BufferedProtocol):
         self._is_reading = False
 
     def begin(self) -> None:
-        """Read from now on, until something comes that is no part of a large message."""
+        """Take over reading until data arrives that is not part of a large message."""
         if not self._is_reading:
             self._is_reading = True
             self._hand_over(self)
 
     def _hand_over(self, protocol: asyncio.BaseProtocol) -> None:
         self._transport.set_protocol(protocol)
-        self._transport.pause_reading()  # uvloop looks at the kind of protocol when it begins to read
+        self._transport.pause_reading()  # uvloop checks the protocol's type only when it starts reading
         self._transport.resume_reading()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return where there is room."""
+        """Return the free part of the read buffer."""
         basin = self._basin
         if basin is None:
             basin = self._basin = _a_basin()
@@ -62,37 +87,37 @@ class LargeReads(asyncio.BufferedProtocol):
         return basin[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take in what was read."""
+        """Pass the new bytes to the connection, and release the buffer between messages."""
         basin, start = self._basin, self._filled
         assert basin is not None
         self._filled += nbytes
         connection = self._connection
-        was_amid = connection.is_amid
+        was_amid = connection.is_mid_message
         connection.data_received(basin[start : self._filled])
-        if connection.is_amid:
+        if connection.is_mid_message:
             return
         self._basin, self._filled = None, 0
         if len(_spare) < SPARE:
             _spare.append(basin)
         if not was_amid and nbytes < ROOM and connection.transport is not None:
             self._is_reading = False
-            self._hand_over(connection)
+            self._hand_over(cast("asyncio.Protocol", connection))
 
     def eof_received(self) -> bool | None:
-        """Pass it on."""
+        """Forward to the connection."""
         return self._connection.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass it on."""
+        """Drop the buffer and forward to the connection."""
         self._basin = None
         self._connection.connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """Pass it on."""
+        """Forward to the connection."""
         self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass it on."""
+        """Forward to the connection."""
         self._connection.resume_writing()
 
 

@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from ringcast.discovery.transport import keepalive as pulse
-from ringcast.runtime.transport import connection as connections
 from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.transport import liveness
 from tests.unit.runtime.places import Place, eventually
 from tests.unit.runtime.transport.test_limits_connection import Rogue, alive, rogue
 
@@ -48,7 +48,7 @@ async def test_a_peer_that_reads_nothing_for_a_while_gets_its_answers_then(here:
 
 async def test_a_peer_whose_machine_is_gone_is_not_waited_for(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pulse, "GONE_AFTER", 1.0)
-    monkeypatch.setattr(connections, "LOOK_EVERY", 0.1)
+    monkeypatch.setattr(liveness, "PROBE_EVERY", 0.1)
     async with rogue(here.node) as peer:
         peer.define()
         peer.say([wire.REQUEST, 1, 1, "k", 5000, 1, "there"])

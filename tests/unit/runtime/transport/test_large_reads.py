@@ -67,9 +67,9 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
         mirror = node.ref(Mirror, "m")
         assert await mirror.size(b"x" * JOINED) == JOINED
         assert await mirror.size(b"x" * JOINED) == JOINED
-        assert handed == ["Intake"], "the next large message finds it in place"
+        assert handed == ["LargeReads"], "the next large message finds it in place"
         assert await mirror.size(b"x") == 1
-        assert handed == ["Intake", "Connection"]
+        assert handed == ["LargeReads", "Connection"]
     assert 0 < len(intake._spare) <= SPARE
     assert all(len(basin) == BASIN for basin in intake._spare)
 

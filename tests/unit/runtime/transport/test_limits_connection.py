@@ -20,7 +20,9 @@ from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.transport import connection as connections
 from ringcast.runtime.transport import frames as wire
-from ringcast.runtime.transport.connection import LONG_LISTS, MAX_HELLO
+from ringcast.runtime.transport import liveness
+from ringcast.runtime.transport.connection import LONG_LISTS
+from ringcast.runtime.transport.frames import MAX_HELLO
 from ringcast.runtime.transport.large_messages import LargeIncoming
 from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial_as, rest_of, trust_like
@@ -331,7 +333,7 @@ async def test_large_messages_take_turns_at_their_sender(monkeypatch: pytest.Mon
     ids=["half a length", "a length", "half a frame", "a large message"],
 )
 async def test_half_a_frame_is_not_waited_for(begun: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "GRACE", 0.05)
+    monkeypatch.setattr(liveness, "GRACE", 0.05)
     async with a_place(LOCAL, half_frame_timeout=0.2) as place, rogue(place.node) as peer:
         peer.define()
         await asyncio.sleep(0)
@@ -340,7 +342,7 @@ async def test_half_a_frame_is_not_waited_for(begun: bytes, monkeypatch: pytest.
 
 
 async def test_who_is_slow_or_silent_between_frames_is_not_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "GRACE", 0.02)
+    monkeypatch.setattr(liveness, "GRACE", 0.02)
     async with a_place(LOCAL, half_frame_timeout=0.2) as place, rogue(place.node) as peer:
         peer.define()
         for byte in batch(packed([wire.REQUEST, 7, 1, "k", 5000, 1, "slowly"])):

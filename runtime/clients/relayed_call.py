@@ -1,0 +1,145 @@
+"""A call that a gateway makes on behalf of a client.
+
+The call uses the node's own routes and credit, and its replies go back to the client still sealed. A tell is relayed
+as a call too, so that the gateway can count all of a client's pending work. Its reply is discarded, and its failure
+becomes a dead letter at the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol
+
+from ringcast.errors import CodecError
+
+from ..links.calls import Call, Reader
+from ..links.sealed_calls import Seals
+from ..transport import frames as wire
+
+
+class Requester(Protocol):
+    """The link to the client that requested a relayed call."""
+
+    seals: Seals
+
+    def reply(self, number: int, value: Any, /) -> None:
+        """Send a reply."""
+
+    def refuse(self, number: int, error: list[Any], /) -> None:
+        """Send a packed error."""
+
+    def item(self, number: int, value: Any, /) -> object:
+        """Send a stream item."""
+
+    def end(self, number: int, /) -> None:
+        """Send the end of a stream."""
+
+    def send_frame(self, frame: list[Any], /) -> None:
+        """Pack and send a frame."""
+
+    def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
+        """Return the credit for one message."""
+
+    def spend_on(self, sealed: Any) -> None:
+        """Charge the estimated time for sealing a reply."""
+
+    def over(self, call: Relayed) -> None:
+        """Release the resources of a call that has ended."""
+
+    def abandon(self, call: Relayed) -> None:
+        """Cancel a call without notifying the client."""
+
+
+class Receipt(asyncio.Future[None]):
+    """A future that returns the client's credit once its message has been accepted or refused."""
+
+    def __init__(self, call: Relayed) -> None:
+        """Create the receipt for `call`."""
+        super().__init__(loop=call.get_loop())
+        self._call = call
+
+    def set_result(self, result: None) -> None:
+        """Return the credit, at most once."""
+        if not self.done():
+            super().set_result(result)
+            self._call.client.grant_one(self._call.route.kind.name, self._call.route.key, self._call.route.node)
+
+    def set_exception(self, exception: type[BaseException] | BaseException) -> None:
+        """Return the credit and fail the refused call."""
+        self.set_result(None)
+        assert isinstance(exception, BaseException)
+        self._call.fail(exception)
+
+
+class Relayed(Call):
+    """A call that this node makes for a client. Its outcome is forwarded to the client."""
+
+    __slots__ = ("asked", "client", "has_answer", "receipt", "size")
+
+    client: Requester
+    asked: int
+    """The client's number for the call; 0 for a tell."""
+    receipt: Receipt
+    size: int
+    """Bytes charged to the client's account: the arguments plus a fixed overhead."""
+    has_answer: bool
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the handler returned a value. A sealed exception cannot be told apart from other errors."""
+        return self.has_answer
+
+    def set_result(self, result: Any) -> None:
+        """Forward the sealed reply."""
+        self.has_answer = True
+        if self._finish() and self.asked:
+            self.client.spend_on(result)
+            self.client.reply(self.asked, result)
+
+    def refuse(self, wire: list[Any], link: object) -> None:
+        """Forward a packed error unchanged."""
+        self._refuse(wire)
+
+    def fail(self, error: BaseException) -> None:
+        """Seal and forward an error raised on this node."""
+        self._refuse(self.client.seals.error(error))
+
+    def _refuse(self, error: list[Any]) -> None:
+        client, message = self.client, self.message
+        if self._finish():
+            if self.asked:
+                client.refuse(self.asked, error)
+            else:
+                client.send_frame([wire.LOST, message.class_name, message.name, self.route.key, str(error[1])])
+
+    def _finish(self) -> bool:
+        """Mark the call as finished. Return False if it already was."""
+        if self.done():
+            return False
+        super().set_result(None)
+        self.client.over(self)
+        return True
+
+    @property
+    def accepted(self) -> Receipt:
+        """The future that completes when the message has been accepted."""
+        return self.receipt
+
+    def reader(self) -> Reader:
+        """Return the call itself, which forwards stream items too."""
+        return self
+
+    def feed(self, item: Any) -> None:
+        """Forward a stream item."""
+        try:
+            if self.asked:
+                self.client.spend_on(item)
+                self.client.item(self.asked, item)
+        except CodecError as error:
+            self.fail(error)
+            self.client.abandon(self)
+
+    def end(self) -> None:
+        """Forward the end of a stream."""
+        if self._finish() and self.asked:
+            self.client.end(self.asked)

@@ -1,0 +1,93 @@
+"""Timers that abort a connection whose peer has stalled in mid-message, or whose peer's machine is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from time import monotonic
+from typing import Protocol
+
+from ...discovery.transport.keepalive import GONE_AFTER, Pulse, pulse_of
+from ...discovery.transport.sockets import outlast
+from .receiver import Receiver
+
+GRACE = 0.25
+"""Extra seconds to read data already in the socket, in case this node's own event loop was blocked."""
+PROBE_EVERY = 1.0
+"""Seconds between checks that the peer's machine still responds."""
+
+
+class Monitored(Protocol):
+    """The part of a connection that `Liveness` uses."""
+
+    transport: asyncio.Transport | None
+    link: Receiver | None
+
+    @property
+    def is_mid_message(self) -> bool:
+        """Whether a batch or a large message has been received only in part."""
+        ...
+
+    def abort(self, why: str) -> None:
+        """Close immediately."""
+
+
+class Liveness:
+    """The liveness checks of one connection. Only pending timers refer back to the connection."""
+
+    def __init__(self, stall_timeout: float) -> None:
+        """Allow the peer to pause for `stall_timeout` seconds in the middle of a frame."""
+        self._stall_timeout = stall_timeout
+        self._last_read = 0.0
+        self._pulse = Pulse()
+        self._stall_timer: asyncio.TimerHandle | None = None
+        self._probe_timer: asyncio.TimerHandle | None = None
+
+    def expect_more(self, connection: Monitored) -> None:
+        """Restart the stall timeout after a read that ended in mid-message."""
+        self._last_read = monotonic()
+        if self._stall_timer is None:
+            self._check_stall_in(self._stall_timeout, connection)
+
+    def _check_stall_in(self, seconds: float, connection: Monitored, is_final: bool = False) -> None:
+        self._stall_timer = asyncio.get_running_loop().call_later(seconds, self._check_stall, connection, is_final)
+
+    def _check_stall(self, connection: Monitored, is_final: bool) -> None:
+        self._stall_timer = None
+        if connection.transport is None or not connection.is_mid_message:
+            return
+        limit = self._stall_timeout
+        if connection.link is not None:  # membership or `_probe` detects a dead peer
+            limit = max(limit, connection.link.stall_seconds)
+        silent = monotonic() - self._last_read
+        if silent < limit:
+            self._check_stall_in(limit - silent, connection)
+        elif is_final:
+            connection.abort(f"it stopped in the middle of a frame for {limit:.3g} s")
+        else:
+            self._check_stall_in(GRACE, connection, is_final=True)
+
+    def start_probing(self, connection: Monitored) -> None:
+        """After the handshake, tolerate a peer that is too busy to read as long as its machine responds."""
+        if connection.transport is None or connection.link is None:
+            return
+        sock = connection.transport.get_extra_info("socket")
+        if sock is not None and pulse_of(sock):  # without TCP statistics, only a short timeout detects a dead peer
+            outlast(sock, connection.link.busy_seconds)
+            self._probe_later(connection, sock)
+
+    def _probe_later(self, connection: Monitored, sock: socket.socket) -> None:
+        self._probe_timer = asyncio.get_running_loop().call_later(PROBE_EVERY, self._probe, connection, sock)
+
+    def _probe(self, connection: Monitored, sock: socket.socket) -> None:
+        if self._pulse.is_gone(pulse_of(sock), monotonic()):
+            connection.abort(f"its machine has not answered for {GONE_AFTER:.3g} s: it is down or unreachable")
+        else:
+            self._probe_later(connection, sock)
+
+    def stop(self) -> None:
+        """Cancel both timers."""
+        for timer in (self._stall_timer, self._probe_timer):
+            if timer is not None:
+                timer.cancel()
+        self._stall_timer = self._probe_timer = None
