@@ -33,8 +33,7 @@ from ...discovery.transport.preamble import preamble
 from ...security.channels import LINKS
 from ...security.identity import Identity
 from ...security.streams import dialled
-from ..transport.connection import MAX_HELLO, hello_of
-from ..transport.frames import HEAD, framed
+from ..transport.frames import HEAD, MAX_HELLO, framed, hello_of
 
 if TYPE_CHECKING:
     from ...security.trust import Trust

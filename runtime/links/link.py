@@ -168,6 +168,16 @@ class Link(Outbound):
         if self.connection is not None:
             await self.connection.drained()
 
+    @property
+    def stall_seconds(self) -> float:
+        """How long the peer may pause in the middle of a frame, if longer than its limits allow."""
+        return self.router.host.patience_with(self.peer)
+
+    @property
+    def busy_seconds(self) -> float:
+        """How long the peer may be too busy to read."""
+        return self.router.host.busy_seconds
+
     def hold_back(self, holder: str, held: bool) -> None:
         """Let new messages wait in their routes, or send them again.
 

@@ -460,7 +460,7 @@ class Peers:
             self._greeting.discard(connection)
             self._refused += 1  # and not for all to read: any stranger can do it, any number of times
             self.log.debug("a connection ended before its handshake", reason=why)
-        if connection.link is not None:
+        if isinstance(connection.link, Link):
             connection.link.down(connection, why)
 
     # ---- the handshake ---------------------------------------------------------------------------

@@ -28,8 +28,8 @@ from ringcast.runtime.codec.codec import MEMBERS, Codec
 from ringcast.runtime.codec.decoded_size import weigh
 from ringcast.runtime.links.sealed_calls import Seals
 from ringcast.runtime.node import control
-from ringcast.runtime.transport.connection import Connection, hello_of
-from ringcast.runtime.transport.frames import HEAD, PIECE_BIT, PIECE_HEAD
+from ringcast.runtime.transport.connection import Connection
+from ringcast.runtime.transport.frames import HEAD, PIECE_BIT, PIECE_HEAD, hello_of
 from ringcast.runtime.transport.peer_limits import client_bounds
 from ringcast.security.identity import identity_of
 from tests.fuzz.wires import ECHO, Wire, defined
