@@ -1,1 +1,1 @@
-"""See docs/architecture.md."""
+"""Cluster membership: finding nodes, detecting failures, agreeing on views, leases, and partition ownership."""

@@ -1,8 +1,8 @@
-"""Addresses as text, ``"host:port"``, and the range of ports that a node may listen on.
+"""Parsing and formatting of ``"host:port"`` addresses and of the port range that a node listens on.
 
-An IPv6 host stands in brackets, as in ``"[::1]:7400"``. That is how addresses travel; people and platforms write them
-in more ways, and all are read here: without brackets where that can mean one thing only, with a scheme before
-(``tcp://``), with blanks around, with the dot that ends a full name. What could mean two things is refused.
+In the canonical form an IPv6 host is in brackets: ``"[::1]:7400"``. The parser also accepts an unambiguous IPv6 host
+without brackets, a scheme prefix (``tcp://``), surrounding whitespace, and the trailing dot of a fully qualified name.
+Ambiguous input is rejected.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ __all__ = [
 ]
 
 ADDRESS_BYTES_MAX = 100
-"""Longer addresses do not travel: several must fit into a datagram."""
+"""Maximum length of an address: several must fit into one datagram."""
 
 _HOST = re.compile(r"[\w.:%-]+")
-"""What hosts are made of. A zero byte, above all, makes the resolver raise what nobody expects of it."""
+"""Characters allowed in a host. Others, especially NUL, make the resolver raise unexpected exceptions."""
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 
 
 def host_and_port(text: str) -> tuple[str, int | None]:
-    """Return host and port of an address; None for the port if it names none.
+    """Split an address into host and port. The port is None if the address has none.
 
     Raises:
-        ValueError: If it is no address, or longer than `ADDRESS_BYTES_MAX`.
+        ValueError: If the text is not an address, or is longer than `ADDRESS_BYTES_MAX`.
     """
     place = unquoted(text)
     if scheme := _SCHEME.match(place):
@@ -97,7 +97,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether the host is of this machine only; names other than localhost are not."""
+    """Return whether the host is a loopback address or ``localhost``. Names are not resolved."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -114,7 +114,7 @@ def is_wildcard(host: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ListenOn:
-    """Where a node may listen: a host, and ports to try in order (0: whichever is free)."""
+    """A host to listen on and the ports to try in order. Port 0 means any free port."""
 
     host: str
     first_port: int
@@ -122,12 +122,12 @@ class ListenOn:
 
     @classmethod
     def parse(cls, text: str) -> ListenOn:
-        """Return what ``"host:port"`` or ``"host:first-last"`` says.
+        """Parse ``"host:port"`` or ``"host:first-last"``.
 
         Raises:
-            ConfigError: If it says neither.
+            ConfigError: If the text has neither form.
         """
-        # A host may hold a dash too: only one between two numbers belongs to the ports.
+        # A host may contain a dash too: only a dash between two numbers marks a port range.
         first, dash, last = unquoted(text).rpartition("-")
         is_range = dash and last.isascii() and last.isdigit() and first.rpartition(":")[2].isdigit()
         why = ""

@@ -1,7 +1,7 @@
-"""The shell's inside: carries the participant's effects out, on the membership loop.
+"""The I/O shell around `Participant`, the pure core of the membership protocol.
 
-It decides nothing. Sockets bring messages, timers bring the time, and every effect of the
-pure core is carried out by one `match`. Everything here runs on one loop, in one thread.
+The driver feeds messages and timer ticks to the participant and performs the effects that the participant returns. All
+code here runs on the membership thread's event loop, unless a docstring says otherwise.
 """
 
 from __future__ import annotations
@@ -63,23 +63,23 @@ from .transport.stranger_log import Strangers
 __all__ = ["Driver"]
 
 _GOODBYE_LIMIT = 1.0
-"""Seconds that the goodbye may take to go out."""
+"""Timeout in seconds for each of two shutdown steps: sending the leave messages, and closing the links."""
 
 _BEGINNING = 0.05
-"""Share of the discovery window that may pass while the sources begin."""
+"""Largest fraction of the discovery window that starting the sources may use up."""
 
 _WATCH_EVERY = 0.02
-"""Seconds between the connections that a node opens to watch members: each costs both ends 2 ms."""
+"""Seconds between opening two watch connections. Each handshake costs both ends 2 ms."""
 
 _WRITE_AGAIN = 1.0
-"""Seconds after which a record that could not be written is tried again, if no vote has tried before."""
+"""Seconds until a failed write of the voter record is retried, unless a vote triggers a write sooner."""
 
 _SNAPSHOT_INTERVAL = 0.25
-"""Seconds between two snapshots of the counts for other threads."""
+"""Seconds between snapshots of the counters, which other threads read."""
 
 
 class Driver:
-    """One node's membership, as long as its loop runs."""
+    """Connects one node's `Participant` to sockets, timers, discovery sources and the disk."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Driver:
         is_loopback: bool,
         admission: Admission | None = None,
     ) -> None:
-        """Take the bound sockets, which stay the caller's to close; does nothing before `open`."""
+        """Prepare the driver; nothing runs until `open`. The caller must close the sockets in `bound`."""
         self._bound = bound
         self._me = me
         self._trust = trust
@@ -118,7 +118,7 @@ class Driver:
         self._log = get_logger("ringcast.discovery").bind(node=me.id, cluster=trust.cluster)
         self._counts: Counter[str] = Counter()
         self._knocks = Knocks()
-        self._tasks: dict[asyncio.Task[None], None] = {}  # in the order in which they began
+        self._tasks: dict[asyncio.Task[None], None] = {}  # an ordered set, in order of creation
         self._sources = Sources(sources, self._spawn, self._log, self._on_found, self._on_gone)
         self._strangers = Strangers(trust, self._sources.named, self._counts, self._log, callbacks.on_refusal)
         self._found_early: list[str] = []
@@ -136,13 +136,13 @@ class Driver:
         self._dial_at = 0.0
         self._next_watch: asyncio.TimerHandle | None = None
         self._stands_back = False
-        """Whether this node is leaving because its certificate has ended, and comes back when that is renewed."""
+        """Whether this node is marked as leaving only because its certificate expired."""
 
     async def open(self) -> None:
-        """Start the sources, and take part from then on."""
+        """Start the discovery sources and the membership protocol."""
         began = boot_time()
         await self._sources.start(self._announcement)
-        # Looking begins before all sources have begun; one that is slow takes little of the window away.
+        # The discovery window opens while the sources start, but a slow source may only use a small part of it.
         now = max(began, boot_time() - _BEGINNING * self._profile.discovery_window)
         setup = self._setup
         self._participant = Participant(
@@ -163,8 +163,8 @@ class Driver:
         self._on_time()
 
     async def close(self) -> None:
-        """Say goodbye, withdraw from discovery and leave nothing running."""
-        # First of all: others take the end of a connection for proof that nothing acts here any more.
+        """Tell the peers that this node leaves, withdraw from discovery, and stop all tasks and timers."""
+        # This must come first: peers take a closed connection as proof that no actor here has effects any more.
         self._gate.shut()
         for timer in (self._timer, self._next_watch, self._write_again):
             if timer is not None:
@@ -190,25 +190,25 @@ class Driver:
 
     @property
     def view(self) -> View | None:
-        """The view in force; may be read from any thread."""
+        """The current view. Thread-safe."""
         return self._participant.view if self._participant is not None else self._last_view
 
     @property
     def me(self) -> Member:
-        """This node's record; may be read from any thread."""
+        """This node's member record. Thread-safe."""
         return self._participant.me if self._participant is not None else self._me
 
     @property
     def outlook(self) -> Outlook:
-        """Whom this node knows, and what it waits for if it does not serve; may be read from any thread."""
+        """The known nodes and, if this node is not serving, the reason. Thread-safe."""
         return self._outlook
 
     def stats(self) -> dict[str, int | float]:
-        """Return the last snapshot of the counts; may be read from any thread."""
+        """Return the latest snapshot of the counters. Thread-safe."""
         return self._snapshot
 
     def change(self, change: Callable[[Member], Member]) -> None:
-        """Make this node's record another one."""
+        """Replace this node's member record with ``change(record)``."""
         if self._participant is None:
             self._me = change(self._me)
         else:
@@ -216,55 +216,55 @@ class Driver:
 
     @property
     def shares(self) -> Mapping[str, Share]:
-        """What of each class may run here; may be read from any thread."""
+        """This node's share of the partitions of each actor class. Thread-safe."""
         return self._participant.shares if self._participant is not None else {}
 
     def reshare(self) -> None:
-        """There are more classes: look again at what the view gives to this node."""
+        """Recompute this node's shares after actor classes were added."""
         self._do(Participant.reshare)
 
     def emptied(self) -> None:
-        """Something of a draining partition has ended."""
+        """Continue the handoff after the last activation of a draining partition has ended."""
         self._do(Participant.emptied)
 
     def release(self) -> None:
-        """Give the lease up for good; `on_departed` follows."""
+        """Give up the lease permanently. The `on_departed` callback follows."""
         self._do(Participant.release)
 
     def dissolve(self, why: str) -> None:
-        """Forget the lineage, whatever it may still decide."""
+        """Abandon the current lineage, even if it can still decide views."""
         self._do(lambda one, now: one.dissolve(why, now))
 
     def _do(self, work: Callable[[Participant, float], list[Effect]]) -> None:
-        """Have the participant do something, and carry out what follows."""
+        """Call `work` with the participant and the current time, then perform the returned effects."""
         if self._participant is not None:
             self._perform(work(self._participant, boot_time()))
             self._set_timer()
 
     def has_heard(self, token: bytes) -> bool:
-        """Return whether a knock with that token has come; may be asked from any thread."""
+        """Return whether a knock with this token was received. Thread-safe."""
         return token in self._knocks
 
     def knock(self, address: str, token: bytes, times: int) -> None:
-        """Knock at the address of whoever has that token."""
+        """Send `times` knocks to the address, sealed for the holder of the token."""
         if self._datagrams is not None:
             for _ in range(times):
                 self._datagrams.send(address, self._seal.seal(knock(token), *knocker(token)))
 
     def refresh(self) -> None:
-        """Go by what the trust says now: keys, tags, and who is believed."""
+        """Apply changes of the `Trust`: gossip keys, discovery tags and accepted peers."""
         self._seal.use(self._trust.gossip_keys)
         self._links.recheck()
         if self._tags != self._trust.tags:
             self._tags = self._trust.tags
             self._sources.announce(self._announcement)
 
-    # What comes in
+    # Input: timers, messages and connection events
 
     def _on_time(self) -> None:
         assert self._participant is not None
         if self._timer is not None:
-            self._timer.cancel()  # not the one that calls this, where a source has found an address
+            self._timer.cancel()  # still pending when `_on_found` is the caller
             self._timer = None
         now = boot_time()
         self._perform(self._participant.tick(now))
@@ -281,10 +281,10 @@ class Driver:
         self._set_timer()
 
     def _heed_end(self) -> None:
-        """Stand back while this node's certificate is over: others close their connections, and must not need it.
+        """Mark this node as leaving while its certificate is expired.
 
-        It stays where it is, as one that leaves: it has no vote, and gets no actors. When its certificate was renewed,
-        it joins as a new run.
+        Peers close their connections to such a node, so they must not depend on it. A leaving node has no vote and gets
+        no actors. Once the certificate is renewed, the node rejoins as a new incarnation.
         """
         assert self._participant is not None
         me, view = self._participant.me, self._participant.view
@@ -297,11 +297,11 @@ class Driver:
             self.dissolve("the certificate of this node was renewed after its end")
 
     def _keep_in_touch(self) -> None:
-        """Have a connection of this node's own to each member whose death it may have to prove."""
+        """Keep an outgoing watch connection to each member whose death this node may have to prove."""
         assert self._participant is not None
         unwatched = [member.address for member in self._participant.watched if not self._is_watching(member)]
         if unwatched:
-            # One at a time: a newcomer lacks all of them, and each is a handshake for both ends.
+            # One at a time: a new node lacks all of them, and each costs both ends a handshake.
             self._watch(unwatched[0])
         if len(unwatched) > 1 and self._next_watch is None:
             self._next_watch = asyncio.get_running_loop().call_later(_WATCH_EVERY, self._watch_next)
@@ -313,7 +313,7 @@ class Driver:
 
     def _is_watching(self, member: Member) -> bool:
         link = self._links.watching(member.address)
-        # One that was answered by an earlier run of the member says nothing of this one.
+        # A link to an earlier incarnation of the member proves nothing about the current one.
         return link is not None and link.speaker in (None, member.identity)
 
     def _watch(self, address: str) -> None:
@@ -325,7 +325,8 @@ class Driver:
         now = boot_time()
         due = self._participant.next_deadline(now)
         if self._timer is not None:
-            # Most messages change nothing. What is due already has slept with the machine, and its timer with it.
+            # Most messages leave the deadline unchanged. An overdue timer is reset: the machine may have been
+            # suspended, and the loop's clock with it.
             if due == self._due and due > now:
                 return
             self._timer.cancel()
@@ -377,7 +378,7 @@ class Driver:
         return True
 
     def _is_vouched_for(self, link: Link, envelope: Envelope) -> bool:
-        """Return whether the other end may say this: it speaks for the sender, and with the pinned key."""
+        """Return whether the link's peer is authenticated as the envelope's sender, with the sender's pinned key."""
         assert self._participant is not None
         identity, sender = link.identity, envelope.sender
         is_another = link.speaker is not None and link.speaker[0] != sender.id
@@ -400,7 +401,7 @@ class Driver:
             self._links.adopt(connection)
         elif channel in ALPN:
             self._callbacks.on_connection(connection, channel)
-        else:  # and not logged: any stranger can do it, any number of times
+        else:  # not logged, because unauthenticated peers could flood the log
             self._counts["channels_unknown"] += 1
             connection.close()
 
@@ -409,7 +410,7 @@ class Driver:
         self._do(lambda one, now: one.refused(address, now))
 
     def _on_lost(self, link: Link, ending: Ending) -> None:
-        # What it says about that run of the node only holds for a connection that it has proved to be its own.
+        # A closed connection is evidence about an incarnation only if that incarnation identified itself on it.
         speaker = link.speaker
         if self._participant is None or speaker is None:
             return
@@ -421,7 +422,7 @@ class Driver:
             self._do(lambda one, now: one.disconnected(speaker, now))
 
     def _on_written(self, then: Iterable[Send]) -> None:
-        """The voter's record is on disk."""
+        """Release the messages that waited for the voter record to reach the disk."""
         if self._write_again is not None:
             self._write_again.cancel()
             self._write_again = None
@@ -429,7 +430,7 @@ class Driver:
         self._do(lambda one, now: one.persisted(then, now))
 
     def _on_unwritten(self, written: Record | None, error: OSError) -> None:
-        """The voter's record cannot be written: the node goes on, and casts no vote that it could forget."""
+        """Handle a failed write of the voter record: keep running, but cast no vote that a crash could lose."""
         self._counts["records_unwritten"] += 1
         self._do(lambda one, now: one.unwritten(written, now))
         if self._write_again is None:
@@ -444,7 +445,7 @@ class Driver:
         self._write_again = asyncio.get_running_loop().call_later(_WRITE_AGAIN, self._catch_up)
 
     def _catch_up(self) -> None:
-        """Write down how things are by now, also if nobody wants a vote."""
+        """Write the current voter record, even if no vote is requested."""
         if self._participant is not None and self._recorder is not None:
             self._recorder.write(self._participant.record, ())
 
@@ -453,7 +454,7 @@ class Driver:
         if self._participant is not None:
             self._participant.send_failed()
 
-    # What goes out
+    # Output: effects
 
     def _perform(self, effects: Iterable[Effect], answering: Link | None = None) -> None:
         for effect in effects:
@@ -465,7 +466,7 @@ class Driver:
                     via = answering if answering is not None and answering.peer == address else None
                     self._links.send(address, self._packed(message, claims), via)
                 case InstallView(view):
-                    # At once: of whom there is no connection when it is killed, the death cannot be proved.
+                    # Connect now: a member's death cannot be proved without a connection that was open before.
                     self._keep_in_touch()
                     self._counts["views_installed"] += 1
                     self._log.info("view", number=view.number, members=[m.id for m in view.members])
@@ -512,7 +513,7 @@ class Driver:
         )
 
     def _packed(self, message: Message, claims: tuple[Claim, ...]) -> bytes:
-        """Pack; what goes to many is packed once, for a view of hundreds of members takes a millisecond."""
+        """Encode a message. The last result is cached for broadcasts, since a large view takes a millisecond."""
         assert self._participant is not None
         what = self._participant.sender, message, claims
         if any(new is not old for new, old in zip(what, self._last_said, strict=True)):

@@ -1,16 +1,16 @@
-"""Forks of a process in which a node or a client runs: the child leaves to its parent what is the parent's.
+"""Fork safety: keeps a child process from disturbing a node or client that runs in its parent.
 
-`os.fork` copies the memory, and *shares* what the kernel keeps: sockets, locks of files, the list of what an event
-loop waits for. The child has none of the threads, so it cannot go on with any of that; but what it closes, writes or
-unlocks, it does to its parent. And what it merely holds open stays open when the parent ends: its peers would not see
-its connections close, and its port would not be free.
+`os.fork` copies memory but *shares* kernel objects: sockets, file locks and the event loop's epoll set. The child has
+none of the parent's threads, so it cannot run the node. Yet writing to, unregistering or unlocking a shared object
+affects the parent. A socket that the child merely holds stays open after the parent exits, so peers would not see the
+connections close and the port would stay in use.
 
-So objects that hold such things are told in the child, before anything else runs there (`tell_in_children`): from then
-on they refuse to be used, and they have let go of what is the parent's (`leave_to_parent`). The parent notices nothing.
+Objects that own such resources register with `notify_after_fork`. In the child, before other code runs, they release
+their descriptors (`leave_to_parent`) and refuse further use. The parent is not affected.
 
 References:
     fork(2): "the child inherits copies of the parent's set of open file descriptors", which "refer to the same open
-    file description". epoll(7): what is registered there is, too.
+    file description". epoll(7): the interest list is shared as well.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from typing import Any, Protocol, cast
 __all__ = ["Inherited", "leave_to_parent", "let_go", "tell_in_children"]
 
 _OPEN = "/dev/fd"
-"""A folder that has a name for each open descriptor; Linux and macOS have it."""
+"""Directory that lists the open file descriptors, on Linux and macOS."""
 
 _MANY = 4096
-"""Descriptors that are looked at where there is no such folder."""
+"""Number of descriptors to scan on systems without ``/dev/fd``."""
 
 
 class Inherited(Protocol):
-    """Something of a process that its forked children have, too, and must not use."""
+    """An object that forked children inherit but must not use."""
 
     def forked(self) -> None:
-        """This is a child of the process that has it; nothing else runs here yet."""
+        """Release the parent's resources. Called in the child right after the fork."""
         ...
 
 
@@ -47,15 +47,15 @@ _known: weakref.WeakSet[Inherited] = weakref.WeakSet()
 
 
 def tell_in_children(one: Inherited) -> None:
-    """Call ``one.forked()`` in each child that is forked from now on, for as long as it lives."""
+    """Call the object's `forked` method in every child forked from now on. Only a weak reference is kept."""
     _known.add(one)
 
 
 def let_go(descriptors: Iterable[int]) -> None:
-    """Close inherited descriptors in this process alone.
+    """Close inherited descriptors in this process only.
 
-    Each number goes on to be in use, for the null device: else it would be given to the next file that is opened,
-    and whatever object still has it would write into that, or close it.
+    Each descriptor is redirected to the null device so that its number stays taken. Otherwise the next opened file
+    would get the number, and an object that still holds the number would write to that file or close it.
     """
     nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for descriptor in descriptors:
@@ -66,29 +66,29 @@ def let_go(descriptors: Iterable[int]) -> None:
 
 
 def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Collection[tuple[str, int]]) -> None:
-    """Let go of the sockets and of the event loop of a node or client that the parent runs.
+    """Detach a forked child from the sockets and the event loop of its parent's node or client.
 
     Args:
-        loop: The loop. Code of the child may still run on its copy, and close it.
-        port: Where the node listens: all sockets on that port are the node's. None for a client.
-        peers: Addresses of those to whom its other connections lead.
+        loop: The parent's loop. The child may still run and close its copy.
+        port: The node's listening port; all sockets on it belong to the node. None for a client.
+        peers: Remote addresses of the outgoing connections.
     """
     let_go(_sockets_between(port, peers))
     if threading.current_thread() is threading.main_thread():
-        signal.set_wakeup_fd(-1)  # else signals to the child are told to the parent's loop
+        signal.set_wakeup_fd(-1)  # otherwise the child's signals would be delivered to the parent's loop
     if isinstance(loop, asyncio.SelectorEventLoop) and hasattr(select, "epoll"):  # a kqueue is not inherited
-        with select.epoll() as fresh:  # what the child's copy of the loop forgets must not be forgotten by the parent
+        with select.epoll() as fresh:  # so that unregistering in the child does not change the parent's epoll set
             os.dup2(fresh.fileno(), cast("Any", loop)._selector.fileno(), inheritable=False)
 
 
 def _sockets_between(port: int | None, peers: Collection[tuple[str, int]]) -> list[int]:
-    """Return the descriptors of this process's sockets that are on a port, or are connected to one of these peers.
+    """Return the descriptors of all sockets that are bound to `port` or connected to one of `peers`.
 
-    They are looked for among all that are open: some belong to a handshake that is under way, and to nobody yet.
+    All open descriptors are scanned, because a socket in mid-handshake has no owner to ask yet.
     """
     found: list[int] = []
     for name in os.listdir(_OPEN) if os.path.isdir(_OPEN) else range(_MANY):
-        with contextlib.suppress(OSError):  # it is none, or is not connected
+        with contextlib.suppress(OSError):  # not a socket, or not connected
             one = socket.socket(fileno=int(name))
             try:
                 if one.family in (socket.AF_INET, socket.AF_INET6) and (

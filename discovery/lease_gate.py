@@ -1,20 +1,19 @@
-"""The gate: until when what this node does may have effects, for two threads.
+"""The lease gate: the deadline until which this node's actors may have effects, shared by two threads.
 
-The membership's thread writes when the lease ends. The actors' loop reads it before each turn, and
-again in the flush, right before the turn's effects are written. Reading takes no lock: a lease that is
-read a moment late only ends later than it was read.
+The membership thread writes the lease's expiry time. The actors' loop reads it before each turn, and again in the
+flush, just before the turn's effects are written. Reads take no lock: a renewal only extends the lease, so a stale
+value is safe.
 
-When a run of the node is over (it was declared lost, or moves to another lineage), the gate is
-*shut*: a lease that the next run gets does not open it before the loop has said that everything of
-the old run is stopped (`passed`). A loop that a handler blocks cannot say so, and what that handler
-then sends stays behind the gate.
+When an incarnation ends (the node was declared lost, or moves to another lineage), the gate is *shut*. A lease of the
+next incarnation opens the gate only after the actors' loop has confirmed that all old work has stopped (`passed`). A
+loop that is blocked by a handler cannot confirm, so that handler's later messages are suppressed.
 
-Times are seconds of `boot_time`, which also counts while the machine sleeps. Turns compare with the
-monotonic clock, which is at hand there, so `until_monotonic` is the same instant on that clock; if
-the machine sleeps in between it lies too late, and the flush is what holds the effects back.
+Times are seconds of `boot_time`, which advances while the machine is suspended. Turns already have the monotonic time,
+so `until_monotonic` holds the same deadline on that clock. After a suspend that value is too late, and the check in the
+flush suppresses the effects.
 
 References:
-    docs of the protocol: "Leases".
+    The protocol documentation, "Leases".
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ NEVER = float("-inf")
 
 
 def boot_time() -> float:
-    """Return seconds since boot, time asleep included, where the system tells them."""
+    """Return seconds since boot, including suspended time. Falls back to the monotonic clock."""
     try:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     except AttributeError:
@@ -39,9 +38,9 @@ class Gate:
     """One node's lease, as its actors see it.
 
     Attributes:
-        until: When the lease ends, in seconds of `boot_time`; `NEVER` without one.
-        until_monotonic: The same on the monotonic clock.
-        suppressed: Effects that came too late and were held back; written by the loop.
+        until: Expiry of the lease in seconds of `boot_time`, or `NEVER` if there is no lease.
+        until_monotonic: The same expiry on the monotonic clock.
+        suppressed: Number of effects withheld because the lease had expired. Written by the actors' loop.
     """
 
     __slots__ = ("_granted", "_lock", "_runs_passed", "_runs_shut", "suppressed", "until", "until_monotonic")
@@ -56,7 +55,7 @@ class Gate:
     # On the membership's thread
 
     def grant(self, until: float) -> bool:
-        """Take the lease's new end; return whether the gate was closed and is open by it."""
+        """Set the lease's new expiry, and return whether that opened a closed gate."""
         now = boot_time()
         was_open = self.until > now
         with self._lock:
@@ -66,7 +65,7 @@ class Gate:
         return not was_open and self.until > now
 
     def shut(self) -> None:
-        """The run is over."""
+        """Close the gate because the current incarnation has ended. Only `passed` allows it to reopen."""
         with self._lock:
             self._runs_shut += 1
             self.until = self.until_monotonic = self._granted = NEVER
@@ -74,7 +73,7 @@ class Gate:
     # On the actors' loop
 
     def passed(self) -> None:
-        """All that belonged to one more run that is over is stopped here."""
+        """Confirm that all work of one ended incarnation has stopped. Call once for each `shut`."""
         with self._lock:
             self._runs_passed += 1
             if self._runs_passed == self._runs_shut:

@@ -1,18 +1,16 @@
-"""Who is in the cluster: members, views and what happens to them, as values.
+"""Value types of cluster membership: members, views and membership events.
 
-A member is one run of a node, named by `(id, incarnation)`. The incarnation is the wall
-clock in milliseconds when that run began, so it grows from run to run, and together with
-the id it orders members by seniority: the oldest comes first. A node that was declared
-lost and lives comes back under the same id with a higher incarnation; to everyone it is a
-new member.
+A member is one run of a node, identified by `(id, incarnation)`. The incarnation is the wall-clock time in milliseconds
+at which the run began, so it increases with each run. Incarnation and id order the members by seniority, oldest first.
+A live node that was declared lost rejoins with the same id and a higher incarnation, and counts as a new member.
 
-A view is a numbered list of members. The router computes every ring from the view alone,
-so whatever placement rests on (labels, hosted classes, whether the member is leaving) is
-part of the member's record there. Invariant: the same `(lineage, number)` means the same
-members on every node.
+A view is a numbered list of members. The router computes every ring from the view alone, so the member record holds all
+inputs of placement: labels, hosted classes, and whether the member is leaving.
+
+Invariant: the same `(lineage, number)` means the same members on every node.
 
 References:
-    docs of the protocol: "Terms" and "Views".
+    The protocol documentation, "Terms" and "Views".
 """
 
 from __future__ import annotations
@@ -50,22 +48,21 @@ Identity: TypeAlias = "tuple[str, int]"
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One run of a node, as the others see it.
+    """One run of a node, as the other nodes see it.
 
-    Two members are equal when their whole records are equal; they hash by identity, the
-    part of the record that never changes while the run lasts.
+    Members are equal if all their fields are equal. They hash by `identity`, which is constant during a run.
 
     Attributes:
         id: The node's id, unique in the cluster.
-        address: ``"host:port"``, where TCP and UDP are heard.
-        labels: What the node says of itself, for placement.
-        incarnation: Wall clock in milliseconds at the start of this run; only grows.
+        address: The ``"host:port"`` at which the node receives TCP and UDP.
+        labels: The node's placement labels.
+        incarnation: Wall-clock time in milliseconds at the start of this run; increases with each run.
         hosts: Names of the actor classes that the node hosts.
-        hosts_by_value: Whether it takes classes that are shipped by value.
-        leaving: Whether it is handing its actors over and must get no new ones.
-        key: Fingerprint of the public key that it proves over TLS, `KEY_BYTES` long; empty without TLS.
-        has_record: Whether it keeps its votes on disk, so that it may vote again after a restart.
-        store: The id of the store where its durable actors keep their state; empty as long as it has opened none.
+        hosts_by_value: Whether the node accepts classes that are shipped by value.
+        leaving: Whether the node is handing its actors over and must get no new ones.
+        key: Fingerprint of the node's TLS public key, `KEY_BYTES` long; empty without TLS.
+        has_record: Whether the node persists its votes, and so may vote again after a restart.
+        store: Id of the store for the node's durable actors; empty until the node has opened a store.
     """
 
     id: str
@@ -85,12 +82,12 @@ class Member:
 
     @property
     def identity(self) -> Identity:
-        """The pair `(id, incarnation)` that names this run and no other."""
+        """The pair `(id, incarnation)`, which uniquely identifies this run."""
         return self.id, self.incarnation
 
     @property
     def has_secret(self) -> bool:
-        """Whether it has the cluster's secret for certain; others were issued a credential, which may be limited."""
+        """Whether the node is known to hold the cluster secret, rather than an issued and possibly limited credential."""
         return is_own_id(self.id)
 
     @property
@@ -105,21 +102,20 @@ class Member:
 
 
 def store_of(members: Iterable[Member]) -> str:
-    """Return the id of the store that these members name; empty if none names one."""
+    """Return the first store id that one of the members reports, or an empty string."""
     return next((member.store for member in members if member.store), "")
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The members that are agreed on, under a number.
+    """An agreed, numbered list of the cluster's members.
 
     Attributes:
-        lineage: Names the chain of views that this one belongs to.
-        number: Grows by each change; never goes back at any node.
-        members: In order of seniority.
-        lease_ms: L, the length of a lease, in milliseconds; the same in all views of a lineage. A voter's
-            promise has to outlast the lease of whoever it renews, so all go by one number; 0 stands for each
-            node's own.
+        lineage: Id of the sequence of views that this view belongs to.
+        number: Increases with each change, and never decreases on any node.
+        members: The members, in order of seniority.
+        lease_ms: The lease duration L in milliseconds, equal in all views of a lineage, because a voter's promise must
+            outlast the lease that it renews. 0 means that each node uses its own setting.
     """
 
     lineage: str
@@ -129,7 +125,7 @@ class View:
 
     @property
     def store(self) -> str:
-        """The id of the store that the members have in common; empty as long as none of them has one."""
+        """The id of the members' shared store; empty until a member has opened one."""
         return store_of(self.members)
 
     def member(self, node_id: str) -> Member | None:
@@ -146,7 +142,7 @@ class MemberJoined:
 
 @dataclass(frozen=True, slots=True)
 class MemberLeft:
-    """The member left on its own wish and is no longer in the view."""
+    """The member left voluntarily and is no longer in the view."""
 
     member: Member
 
@@ -167,16 +163,16 @@ class MemberLost:
 
 @dataclass(frozen=True, slots=True)
 class ViewChanged:
-    """Another view is in force; follows the events of the members that it adds and drops."""
+    """A new view was installed. Follows the events for the members that the view adds or removes."""
 
     view: View
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseLost:
-    """This node is cut off from the majority of its cluster: it serves nothing, and refuses what waits.
+    """This node is cut off from the majority of its cluster: it serves nothing and rejects waiting messages.
 
-    Its lease has ended a lease's length before; until now it may have been back in a moment.
+    Emitted one lease duration after the lease expired, so that a brief interruption does not cause it.
     """
 
     member: Member
@@ -184,7 +180,7 @@ class LeaseLost:
 
 @dataclass(frozen=True, slots=True)
 class LeaseRegained:
-    """After a `LeaseLost` this node serves again; with `member`'s incarnation, as another run if it was left out."""
+    """This node serves again after `LeaseLost`. If it was removed meanwhile, `member` has a new incarnation."""
 
     member: Member
 

@@ -1,11 +1,10 @@
-"""Membership as the runtime sees it: a thread with a loop of its own.
+"""The runtime's interface to cluster membership, which runs on its own thread and event loop.
 
-Probes, gossip and views run beside the application's loop, so that a handler that blocks
-that loop for seconds does not make the node look dead. The listening port is owned here
-too, for the same reason: a peer's dial is answered whatever the application does.
+Probes, gossip and agreement stay off the application's loop, so a handler that blocks that loop for seconds does not
+make the node look dead. For the same reason, this thread owns the listening port and accepts connections.
 
-Callbacks come on the membership thread. An exception on that thread, from a callback too,
-is logged and stops the node: membership that has silently died would be worse than none.
+Callbacks run on the membership thread. Any exception on that thread, even from a callback, is logged and stops the
+node: a node must not keep running after its membership has failed.
 """
 
 from __future__ import annotations
@@ -47,11 +46,11 @@ __all__ = ["Membership"]
 
 
 def _ignore(*_: object) -> None:
-    """Tell nobody."""
+    """Do nothing: the default for optional callbacks."""
 
 
 class Membership:
-    """One node's place in its cluster, from `start` to `stop`; not to be started again."""
+    """One node's membership in its cluster. It cannot be restarted after `stop`."""
 
     def __init__(
         self,
@@ -81,37 +80,37 @@ class Membership:
         trusts_refusal: bool = True,
         config_digest: str = "",
     ) -> None:
-        """Keep the settings; nothing is bound or started yet.
+        """Store the settings; nothing is bound or started yet.
 
         Args:
-            trust: Who this node is, in which cluster, and whom it believes; its id has at most 100 bytes.
-            listen: ``"host:port"`` (0: any free one) or ``"host:first-last"``; TCP and UDP.
-            advertise: The address that others dial; None to find it out.
-            labels: What the node says of itself.
-            hosts: Names of the actor classes that it hosts.
-            hosts_by_value: Whether it takes classes shipped by value.
-            discovery: Where to look for others; none means alone.
-            profile: The protocol's numbers.
-            gate: What lets effects out; opened and shut here.
-            shares_of: What a node owns under a view; called on the membership's thread.
-            on_view: Is told of each view, this node in it, in order of their numbers; `shares` follow it already.
-            on_event: Is told what a view changed (after it was installed) and who is suspect.
-            on_connection: Takes a non-blocking socket and the channel that its preamble named.
-            on_opened: Is told of partitions that are open here from now on.
-            on_lease: Is told when the gate was closed and is open.
-            on_fence: Is told that this run is over, and why, and as whom the node goes on; everything that acts
-                must end, and then `Gate.passed` be called.
-            on_met: Is told the id of each node that says something, before it may be in a view.
-            on_failure: Is told once why the membership ended without `stop`.
-            admission: How many new connections are taken; None for the usual numbers.
-            archive: Where votes are kept; None if this node never comes back under its id.
-            expect: How many nodes the cluster is to have when it is born.
-            may_found: Whether this node may begin a cluster.
-            trusts_refusal: Whether refused connections prove a death.
-            config_digest: What all members must have in common, as a digest.
+            trust: This node's identity, cluster and accepted peers. The node id may have at most 100 bytes.
+            listen: ``"host:port"`` (0: any free port) or ``"host:first-last"``, for both TCP and UDP.
+            advertise: The address that other nodes connect to; None to detect it.
+            labels: The node's placement labels.
+            hosts: Names of the actor classes that the node hosts.
+            hosts_by_value: Whether the node accepts classes shipped by value.
+            discovery: Sources of peer addresses; empty for a node that starts alone.
+            profile: The protocol's timing parameters.
+            gate: The lease gate, which the membership opens and shuts.
+            shares_of: Computes the partitions that a node owns in a view. Called on the membership thread.
+            on_view: Called in order with each view that includes this node, after `shares` was updated.
+            on_event: Called with the changes of each installed view, and with suspicions.
+            on_connection: Called with an accepted non-blocking socket and the channel from its preamble.
+            on_opened: Called with partitions that this node may now serve.
+            on_lease: Called when the closed gate opens.
+            on_fence: Called when this incarnation ends, with the reason and the new member record. The runtime must
+                stop all actors and then call `Gate.passed`.
+            on_met: Called with the id of each node that sends a message, before that node can be in a view.
+            on_failure: Called once with the error if the membership ends without `stop`.
+            admission: Limits on new connections; None for the defaults.
+            archive: Storage for votes; None if this node never restarts with the same id.
+            expect: Number of nodes needed to found the cluster.
+            may_found: Whether this node may found a cluster.
+            trusts_refusal: Whether refused connections count as proof of a member's death.
+            config_digest: Digest of the settings that must be equal on all members.
 
         Raises:
-            ConfigError: If the id cannot travel.
+            ConfigError: If the node id is empty or too long.
         """
         if not 0 < len(trust.node_id.encode()) <= ID_BYTES_MAX:
             raise ConfigError(f"a node's id takes 1 to {ID_BYTES_MAX} bytes, not {trust.node_id!r}")
@@ -162,43 +161,43 @@ class Membership:
 
     @property
     def address(self) -> str:
-        """Where others dial this node; known once started."""
+        """The address that other nodes connect to. Available after `start`."""
         return self.me.address
 
     @property
     def me(self) -> Member:
-        """This node's record, as it wants to be seen."""
+        """This node's member record, including changes that are not in a view yet."""
         return self._driver.me if self._driver is not None else self._record
 
     @property
     def view(self) -> View:
-        """The view in force; there is one from `start` on."""
+        """The current view. Available after `start`."""
         view = self._driver.view if self._driver is not None else None
         assert view is not None, "there is no view before start() has returned"
         return view
 
     @property
     def shares(self) -> Mapping[str, Share]:
-        """What of each class may run here; changes at any moment."""
+        """This node's share of the partitions of each actor class. May change at any moment."""
         return self._driver.shares if self._driver is not None else {}
 
     @property
     def outlook(self) -> Outlook:
-        """Whom this node knows, and what it waits for if it does not serve; there is one from `start` on."""
+        """The known nodes and, if this node is not serving, the reason. Available once the port is bound."""
         assert self._driver is not None, "nothing is known before start() has bound the port"
         return self._driver.outlook
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts of what happened, by name, at most a quarter of a second old."""
+        """Return the membership counters by name. They are at most a quarter of a second old."""
         return dict(self._driver.stats()) if self._driver is not None else {}
 
     async def start(self) -> None:
-        """Bind, join and return when a view that holds this node is installed.
+        """Bind the port, join the cluster, and wait for a view that includes this node.
 
         Raises:
-            ConfigError: If the port is in use, or an address is wrong.
-            HandshakeRefused: If what is at an address that `Seeds` names is of another cluster or protocol,
-                has another secret, or is no node.
+            ConfigError: If the port is in use or an address is invalid.
+            HandshakeRefused: If the peer at a `Seeds` address has another cluster name, protocol version or secret, or
+                is not a node.
         """
         assert self._thread is None, "a membership starts once"
         if self._archive is not None:
@@ -221,7 +220,7 @@ class Membership:
         labels: Mapping[str, str] | None = None,
         store: str | None = None,
     ) -> None:
-        """Change what this node says of itself; shows in a new view soon. From any thread."""
+        """Update this node's member record. The change appears in a later view. Thread-safe."""
 
         def change(member: Member) -> Member:
             return replace(
@@ -237,17 +236,17 @@ class Membership:
             self._call(self._change, change)
 
     def reshare(self) -> None:
-        """There are more classes: look again at what the view gives to this node. From any thread."""
+        """Recompute this node's shares after actor classes were added. Thread-safe."""
         self._on_driver(Driver.reshare)
 
     def emptied(self) -> None:
-        """The last activation of a draining partition has ended. From any thread."""
+        """Report that the last activation of a draining partition has ended. Thread-safe."""
         self._on_driver(Driver.emptied)
 
     def dissolve(self, why: str) -> None:
-        """Forget the lineage, whatever it may still decide, and start over. From any thread.
+        """Abandon the current lineage, even if it can still decide views, and start over. Thread-safe.
 
-        An operator's last resort when a quorum is lost; the only unsafe command.
+        This is an operator's last resort after losing the quorum, and the only unsafe command.
         """
         self._on_driver(Driver.dissolve, why)
 
@@ -260,18 +259,18 @@ class Membership:
             self._call(call)
 
     def has_heard(self, token: bytes) -> bool:
-        """Return whether a knock with that token has come by datagram; from any thread."""
+        """Return whether a knock (a UDP reachability probe) with this token was received. Thread-safe."""
         return self._driver is not None and self._driver.has_heard(token)
 
     def knock(self, address: str, token: bytes, times: int) -> None:
-        """Send so many knocks, which only the owner of that token can open; from any thread, once started."""
+        """Send `times` knocks that only the token's holder can decrypt. Thread-safe; requires `start`."""
         self._call(self._knock, address, token, times)
 
     def refresh(self) -> None:
-        """Go by what `Trust.refresh` has changed; from any thread.
+        """Apply the changes made by `Trust.refresh`. Thread-safe.
 
-        Datagrams are sealed with the new first key and opened with all, discovery shows the new first tag,
-        and links of those who are not believed any more are closed.
+        Datagrams are sealed with the new first key and opened with any key. Discovery announces the new first tag.
+        Links to peers that are no longer trusted are closed.
         """
         if self._thread is None:
             self._refresh()
@@ -279,7 +278,7 @@ class Membership:
             self._call(self._refresh)
 
     async def announce_leaving(self) -> None:
-        """Return when a view is installed in which this node is leaving, or alone, or after the drain time."""
+        """Mark this node as leaving. Wait until a view shows it as leaving or alone, at most for the drain time."""
 
         def leave(member: Member) -> Member:
             self._is_leaving = True
@@ -295,29 +294,29 @@ class Membership:
             self._log.warning("no view that shows this node leaving; going on", after=self._profile.drain)
 
     async def release(self) -> None:
-        """Give the lease up, now that nothing acts here any more; return when the others go on without this node.
+        """Give up the lease and wait until the cluster has removed this node. All actors must have stopped.
 
-        Returns after the drain time and ten seconds at the latest, if no quorum is there to decide that.
+        Without a quorum to decide the removal, this returns after the drain time plus ten seconds.
         """
         self._on_driver(Driver.release)
         if self._thread is not None and self._thread.is_alive():
             await asyncio.shield(asyncio.wrap_future(self._departed))
 
     async def stop(self) -> None:
-        """Say goodbye and end the thread; may be called again, and after a failure."""
+        """Leave the cluster and stop the thread. May be called repeatedly, and after a failure."""
         if self._thread is None:
             return
         self._call(self._stop_wanted.set)
-        # Also when cancelled meanwhile: what was started here must not outlive this call.
+        # Shielded: the thread must finish its shutdown even if this call is cancelled.
         await asyncio.shield(asyncio.wrap_future(self._ended))
         self._thread.join()
 
     def give_up(self, why: str) -> None:
-        """End the membership, as if it had failed: the others go on without this node. From any thread."""
+        """End the membership as if it had failed, so that the cluster continues without this node. Thread-safe."""
         self._call(self._fail, RuntimeError(why))
 
     def forked(self) -> None:
-        """This is a forked child: close here what is the parent's."""
+        """Close the descriptors inherited from the parent. Called in a forked child."""
         if self._thread is not None:
             self._thread.forked()
 
@@ -378,7 +377,7 @@ class Membership:
             )
             try:
                 await driver.open()
-                load()  # what logs, while others are waited for
+                load()  # load the logging library while waiting for peers
                 await self._stop_wanted.wait()
             finally:
                 await driver.close()
@@ -393,7 +392,7 @@ class Membership:
             self._see_leaving(view)
 
     def _see_leaving(self, view: View) -> None:
-        """Note that the view gives this node nothing any more, or that there is nobody else."""
+        """Wake `announce_leaving` if the view assigns nothing to this node or has no other member."""
         member = view.member(self._record.id)
         is_seen = member is None or member.leaving or len(view.members) == 1
         if is_seen and not self._leaving_seen.done():
@@ -427,7 +426,7 @@ class Membership:
         self._fail(context.get("exception") or RuntimeError(context["message"]))
 
     def _fail(self, error: BaseException) -> None:
-        """Stop because of this; who waits in `start` gets it, else `on_failure` does."""
+        """Stop the membership. A pending `start` raises the error; after `start`, `on_failure` receives it."""
         self._gate.shut()
         self._stop_wanted.set()
         if not self._started.done():

@@ -1,15 +1,13 @@
-"""msgpack that others made, looked through before anything is built of it.
+"""Validation of untrusted msgpack data before it is decoded.
 
-A few bytes can claim much: msgpack's decoder makes a list as long as an array's header says before it
-has seen one element, and a thousand such headers inside one another are three kilobytes. It can also
-walk over bytes without building anything, in about a nanosecond a byte, and that walk fails where the
-bytes do not hold what they claim. What has passed it holds at least one byte for each element that it
-claims, so what a decoder then allocates is bounded by a factor of the bytes that really came:
-`EXPANSION`. Only the outermost level is looked at: what an extension holds is bytes to msgpack, and
-whoever decodes it looks it through in turn.
+msgpack's decoder allocates a list of the length in an array's header before it has read any element, and a thousand
+nested headers take only three kilobytes. The decoder can also skip over data without building objects, at about a
+nanosecond per byte. Skipping fails if the data is shorter than its headers declare. Data that passes has at least one
+byte per declared element, so decoding it allocates at most `EXPANSION` times its size. The payloads of extension types
+are opaque to this check: their decoders must validate them in turn.
 
-The walk also tells the depth, at no cost: the decoder's own stack ends at `LEVELS`, so a value that
-stands inside so many lists more passes if it is not deeper than what is left.
+Skipping can also check the depth. The decoder's stack holds `LEVELS` levels, so a value wrapped in n extra arrays
+passes only if its own depth is at most ``LEVELS - n``.
 """
 
 from __future__ import annotations
@@ -20,21 +18,25 @@ import msgpack
 
 __all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "look_through"]
 
-_msgpack = cast("Any", msgpack)  # it has no types
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
 EXPANSION: Final = 96
-"""Bytes of memory that one byte of msgpack can become, at most: a dict of one entry is 233 for 3.
+"""Maximum bytes of memory per byte of msgpack. For example, a one-entry dict takes 233 bytes for 3.
 
-What extensions are put together of stays below it, too (a set of five numbers is 728 bytes for 9); a test
-measures them all."""
+Extension types stay below this too (a set of five numbers takes 728 bytes for 9); a test measures them all.
+"""
 
 SMALL: Final = 1024
-"""Bytes that need not be looked through, if no array in them may claim more elements than this: nested as
-deeply as they can be they claim 3 MiB, for a moment, and no single one 64 KiB."""
+"""Size in bytes up to which data needs no validation, if the decoder also limits array lengths to this number.
+
+At the deepest nesting, such data briefly allocates 3 MiB, and less than 64 KiB for any one array.
+"""
 
 SHORT: Final = 128
-"""Elements of the longest list in bytes of any number that need not be looked through: nested as deeply as they can
-be (`LEVELS`), such lists claim 1 MiB, for a moment."""
+"""Array length limit under which data of any size needs no validation.
+
+At the deepest nesting (`LEVELS`), such arrays briefly allocate 1 MiB.
+"""
 
 
 def _passes(data: bytes) -> bool:
@@ -48,22 +50,21 @@ def _passes(data: bytes) -> bool:
 
 
 LEVELS: Final = next(levels for levels in range(2000, 0, -1) if _passes(b"\x91" * levels + b"\0"))
-"""Lists and dicts inside one another that msgpack can decode."""
+"""Maximum nesting depth of lists and dicts that msgpack can decode."""
 
 
 def look_through(data: bytes | memoryview, depth: int = LEVELS) -> int:
-    """Refuse bytes that do not hold what they claim; nothing is built of them.
+    """Check that msgpack data is complete and not nested too deeply, without decoding it.
 
     Args:
-        data: Whole values, one after the other.
-        depth: Lists and dicts that may stand inside one another, 0 to `LEVELS`; an extension counts
-            as a value, whatever it holds.
+        data: A sequence of encoded values.
+        depth: Maximum nesting depth, 0 to `LEVELS`. An extension counts as a scalar.
 
     Returns:
-        How many values there are.
+        The number of values.
 
     Raises:
-        ValueError: If it is no msgpack, or a value is cut short or deeper than `depth`.
+        ValueError: If the data is not msgpack, or a value is truncated or deeper than `depth`.
     """
     unpacker = _msgpack.Unpacker(max_buffer_size=len(data) + LEVELS)
     unpacker.feed(data)
@@ -83,7 +84,7 @@ def look_through(data: bytes | memoryview, depth: int = LEVELS) -> int:
 
 def _look_at_depth(data: bytes | memoryview, depth: int) -> None:
     unpacker = _msgpack.Unpacker(max_buffer_size=len(data) + LEVELS + 5)
-    # The last of the arrays around it never ends, so that it takes in all values.
+    # The innermost wrapping array declares the maximum length, so that it contains all the values.
     unpacker.feed(b"\x91" * (LEVELS - depth - 1) + b"\xdd\xff\xff\xff\xff")
     unpacker.feed(data)
     try:

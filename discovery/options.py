@@ -1,4 +1,4 @@
-"""What a node brings into its membership, and whom the membership tells what becomes of it."""
+"""The settings and callbacks that `Membership` passes to its `Driver`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ __all__ = ["Callbacks", "Setup"]
 
 @dataclass(frozen=True, slots=True)
 class Callbacks:
-    """Whom the membership tells, always on its own thread. `on_met` is told of each node that has spoken."""
+    """The driver's callbacks, which all run on the membership thread.
+
+    `on_departed` is called when this node has finished leaving, and `on_refusal` when a seed or a member does not let
+    it join. `Membership.__init__` describes the others.
+    """
 
     on_view: Callable[[View], None]
     on_event: Callable[[Event], None]
@@ -37,16 +41,16 @@ class Callbacks:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What a node brings into agreement.
+    """A node's settings for the agreement protocol.
 
     Attributes:
-        gate: What lets the effects of its actors out.
-        shares_of: What a node owns under a view.
-        founding: Whether it may found a lineage.
-        charter: What it must have in common with the others.
-        archive: Where it keeps its votes; None: nowhere, and it never comes back under its id.
-        record: What was found there.
-        trusts_refusal: Whether refused connections prove a death.
+        gate: The lease gate, which permits the actors' effects.
+        shares_of: Computes the partitions that a node owns in a view.
+        founding: The conditions under which the node may found a lineage.
+        charter: The settings that must be equal on all members.
+        archive: Storage for votes; None if the node never restarts with the same id.
+        record: The voter record loaded from the archive.
+        trusts_refusal: Whether refused connections count as proof of a member's death.
     """
 
     gate: Gate

@@ -1,9 +1,7 @@
-"""The numbers of the membership protocol, in three sizes: LOCAL, LAN and WAN.
+"""Parameters of the membership protocol, with three presets: LOCAL, LAN and WAN.
 
-Every knob says which formula it enters, its unit, and what raising it costs. Seconds
-unless the name says otherwise. The sizes keep the ratios that SWIM and Lifeguard rest on:
-the probe's timeout stays well below its interval, and the shortest suspicion is several
-intervals long, so that one lost datagram never kills a member.
+The presets keep the ratios that SWIM and Lifeguard rely on. The probe timeout is well below the probe interval, and the
+shortest suspicion lasts several intervals, so one lost datagram never gets a member declared dead.
 
 References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, sections 3 and 4.
@@ -21,7 +19,7 @@ __all__ = ["LAN", "LOCAL", "WAN", "Profile"]
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """One size of the protocol's parameters."""
+    """A set of timing and size parameters for the membership protocol."""
 
     probe_interval: float
     """Each member probes one other per `probe_interval * health`. Seconds. Raising it
@@ -50,27 +48,37 @@ class Profile:
     longer before it accuses anyone; it is then slower to notice true losses."""
 
     gossip_interval: float
-    """News is sent to `gossip_fanout` members per interval. Seconds. Raising it slows
-    news; lowering it costs datagrams only while there is news."""
+    """Seconds between gossip rounds.
+
+    Raising it slows updates; lowering it costs datagrams only while updates are queued.
+    """
 
     gossip_fanout: int
-    """Members told per gossip interval. Count. Cost: datagrams in proportion."""
+    """Number of members contacted in each gossip round. Each costs one datagram."""
 
     retransmit_multiplier: int
-    """One piece of news leaves a member `multiplier * ceil(log10(n + 1))` times. Raising
-    it makes news surer to arrive under loss, at the price of bandwidth."""
+    """A member sends each update `multiplier * ceil(log10(n + 1))` times.
+
+    Raising it makes delivery more likely under packet loss, and costs bandwidth.
+    """
 
     full_exchange_interval: float
-    """Each member swaps all it knows with a random other over TCP per interval. Seconds.
-    Raising it lengthens the time that a missed piece of news can stay missing."""
+    """Seconds between full state exchanges with a random member, over TCP.
+
+    Raising it delays the repair of missed updates.
+    """
 
     datagram_bytes: int
-    """No datagram is larger, seal included. Bytes. Above the path's MTU datagrams are
-    fragmented, and one lost fragment loses all."""
+    """Maximum size of a sealed datagram in bytes.
+
+    Above the path's MTU, datagrams are fragmented, and one lost fragment loses the whole datagram.
+    """
 
     metadata_bytes: int
-    """How much a member may say of itself in gossip. Bytes. Labels and hosted classes
-    travel over TCP instead, so only identity counts against it."""
+    """Maximum bytes of a member's own data in gossip.
+
+    Only the identity counts, because labels and hosted classes are sent over TCP.
+    """
 
     lease: float
     """L: how long a renewed lease lets a node serve. Seconds. Raising it lengthens the
@@ -84,11 +92,13 @@ class Profile:
     """rho: how far two clocks' rates may differ. Fraction; promises last `L(1 + 4 rho)`."""
 
     settle: float
-    """A change of who is there must be stable for this long before a view is made of it.
-    Seconds. Raising it makes fewer views and delays each join and each loss."""
+    """Seconds that a membership change must be stable before a view is proposed.
+
+    Raising it results in fewer views, and delays each join and each loss.
+    """
 
     settle_departure: float
-    """The same when members only leave. Seconds. It only gathers simultaneous leaves."""
+    """Replaces `settle` when members only leave. Seconds. Its only purpose is to batch simultaneous departures."""
 
     retry: float
     """JOINs and views are repeated each `retry * uniform(0.75, 1.5)` until answered.
@@ -103,15 +113,17 @@ class Profile:
     """A running turn may take this long when its actor moves to a joiner. Seconds."""
 
     dead_remembered: float
-    """The dead are remembered this long, so that old news cannot revive them and their
-    addresses are dialled again. Seconds. Cost: memory per dead member."""
+    """Seconds for which dead members are remembered.
+
+    During this time stale gossip cannot revive them, and their addresses are redialled. Cost: memory per dead member.
+    """
 
     redial: float
     """Seeds and remembered members are dialled again each interval, for ever. Seconds.
     Lowering it heals splits sooner, at the price of one connection attempt each."""
 
     def with_lease(self, lease: float) -> Profile:
-        """Return the same numbers for a lineage with another lease; 0 leaves them as they are. Seconds."""
+        """Return this profile with another lease duration in seconds. 0 keeps the current duration."""
         return self if lease in (0, self.lease) else replace(self, lease=lease, renewal=lease / 4)
 
 

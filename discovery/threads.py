@@ -1,7 +1,7 @@
-"""The threads of a node beside the application's: one with an event loop of its own, and one that ticks.
+"""A node's background threads: one runs an event loop, the other calls a function periodically.
 
-They stand behind these two classes, and nowhere else, so that a simulation can put its own in their
-place: there the loop is one more loop in virtual time, and the ticks are timers.
+They are created only through these two classes, so that a simulation can replace them with a loop and timers in virtual
+time.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ __all__ = ["LoopThread", "TickThread"]
 
 
 class LoopThread:
-    """Runs one coroutine to its end, on an event loop of its own.
+    """A thread that runs one coroutine to completion on its own event loop.
 
     Attributes:
-        loop: That loop.
+        loop: The thread's event loop.
     """
 
     def __init__(
@@ -30,34 +30,34 @@ class LoopThread:
         work: Callable[[asyncio.AbstractEventLoop], Coroutine[Any, Any, None]],
         on_end: Callable[[BaseException | None], None],
     ) -> None:
-        """Do nothing yet.
+        """Create the loop and the thread without starting them.
 
         Args:
             name: The thread's name.
-            work: Makes the coroutine; gets the loop.
-            on_end: Is told on the thread, last of all, what the coroutine raised.
+            work: The coroutine function to run; it receives the loop.
+            on_end: Called last on the thread, with the coroutine's exception or None.
         """
         self._work = work
         self._on_end = on_end
-        # Not by the policy: uvloop, if the application has it, stays on the application's thread.
+        # Bypass the event loop policy: if the application uses uvloop, only its own thread should.
         self.loop = asyncio.SelectorEventLoop()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the thread."""
         self._thread.start()
 
     def call(self, function: Callable[..., object], *args: Any) -> None:
-        """Have the loop call something soon, from any thread; nothing once it has ended."""
+        """Schedule a call on the loop, from any thread. Does nothing once the loop is closed."""
         with contextlib.suppress(RuntimeError):
             self.loop.call_soon_threadsafe(function, *args)
 
     def is_alive(self) -> bool:
-        """Whether it runs."""
+        """Return whether the thread is running."""
         return self._thread.is_alive()
 
     def forked(self) -> None:
-        """This is a forked child: close here all that the loop waits for, and what wakes it."""
+        """In a forked child, close the loop's selector, its registered descriptors and its wakeup socket."""
         if self.loop.is_closed():
             return
         inside: Any = self.loop
@@ -65,7 +65,7 @@ class LoopThread:
         let_go([*selector.get_map(), inside._csock.fileno(), selector.fileno()])
 
     def join(self) -> None:
-        """Wait for the thread; it ends soon after `on_end` was told."""
+        """Wait for the thread, which ends soon after it has called `on_end`."""
         self._thread.join()
 
     def _run(self) -> None:
@@ -79,21 +79,21 @@ class LoopThread:
 
 
 class TickThread:
-    """Calls something again and again, whatever the event loops do."""
+    """A thread that calls a function periodically, independently of any event loop."""
 
     def __init__(self, name: str, seconds: float, tick: Callable[[], bool]) -> None:
-        """Do nothing yet; `tick` is called each so many seconds, as long as it returns True."""
+        """Prepare to call `tick` every `seconds` until it returns False."""
         self._seconds = seconds
         self._tick = tick
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the thread."""
         self._thread.start()
 
     def stop(self) -> None:
-        """Tick no more; returns at once, and the thread ends soon after."""
+        """Ask the thread to stop, without waiting for it."""
         self._stop.set()
 
     def _run(self) -> None:

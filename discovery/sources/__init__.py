@@ -1,1 +1,1 @@
-"""Where addresses of other nodes come from."""
+"""Discovery sources (seeds, DNS, multicast), which find peer addresses, and the schedule for dialling them."""

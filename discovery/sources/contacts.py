@@ -1,10 +1,8 @@
-"""Which addresses to dial, and when. A pure core.
+"""The schedule for dialling discovered addresses, free of I/O.
 
-Discovery shows addresses; each is dialled at once, then with growing pauses until somebody
-answers, and from then on at the re-dial interval, for ever: that is what brings two halves
-together again after a partition, and two clusters that did not know of each other. Dead
-members' addresses are kept and dialled in the same way for as long as the dead are
-remembered.
+A new address is dialled immediately, then with exponential backoff until a node answers, and then at the redial
+interval indefinitely. Redialling reunites a partitioned cluster, and merges clusters that started separately. The
+addresses of dead members are redialled too, for `Profile.dead_remembered` seconds.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ __all__ = ["Contacts"]
 
 _GROWTH = 1.5
 _ADDRESSES_MAX = 10_000
-"""More addresses than this are not kept: discovery is open to anyone on the network."""
+"""Maximum number of discovered addresses, since anyone on the network can announce one."""
 
 
 @dataclass(slots=True)
@@ -31,21 +29,21 @@ class _Contact:
 
 
 class Contacts:
-    """The addresses that one member tries."""
+    """The addresses that one member dials, each with the time of its next attempt."""
 
     def __init__(self, own_address: str, profile: Profile, rng: random.Random) -> None:
-        """Start with none; `own_address` is never dialled."""
+        """Create an empty schedule. `own_address` is never dialled."""
         self._own = {own_address}
         self._profile = profile
         self._rng = rng
         self._contacts: dict[str, _Contact] = {}
 
     def __len__(self) -> int:
-        """Return how many addresses are tried."""
+        """Return the number of scheduled addresses."""
         return len(self._contacts)
 
     def found(self, address: str, now: float) -> None:
-        """Discovery shows the address: dial it at once, unless it is known already."""
+        """Add a discovered address. A new address is due immediately."""
         known = self._contacts.get(address)
         if known is not None:
             known.until = float("inf")
@@ -53,7 +51,7 @@ class Contacts:
             self._contacts[address] = _Contact(now, self._profile.retry, float("inf"))
 
     def gone(self, address: str) -> None:
-        """Discovery shows the address no more; if a member was lost there, that is still remembered."""
+        """Remove an address that discovery has withdrawn, unless it belongs to a remembered dead member."""
         known = self._contacts.get(address)
         if known is not None and known.died_until is not None:
             known.until = known.died_until
@@ -61,7 +59,7 @@ class Contacts:
             self._contacts.pop(address, None)
 
     def remember(self, address: str, now: float) -> None:
-        """A member was lost there: go on dialling for as long as the dead are remembered."""
+        """Keep dialling a lost member's address for `Profile.dead_remembered` seconds."""
         until = now + self._profile.dead_remembered
         known = self._contacts.get(address)
         if known is not None:
@@ -72,7 +70,7 @@ class Contacts:
             self._contacts[address] = _Contact(now + pause, pause, until, until)
 
     def answered(self, address: str, by_itself: bool) -> None:
-        """Somebody answered there: no hurry any more, and none ever if it was this node itself."""
+        """Slow an address that answered down to the redial interval, or drop it if this node itself answered."""
         contact = self._contacts.get(address)
         if by_itself:
             self._own.add(address)
@@ -82,7 +80,7 @@ class Contacts:
             contact.pause = self._profile.redial
 
     def tick(self, now: float) -> list[Effect]:
-        """Dial what is due."""
+        """Return a `Dial` for each address that is due, and drop expired addresses."""
         effects: list[Effect] = []
         for address, contact in sorted(self._contacts.items()):
             if now >= contact.until:

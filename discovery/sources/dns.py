@@ -1,7 +1,7 @@
-"""Nodes by a name that resolves to all of them, such as a headless Service of Kubernetes.
+"""Discovery through a DNS name that resolves to all nodes, such as a headless Kubernetes Service.
 
-Such a Service lists only those that are ready, unless it has ``publishNotReadyAddresses: true``. Nodes that wait for
-each other before they are ready would never be shown to each other without it.
+Such a Service lists only ready pods, unless it has ``publishNotReadyAddresses: true``. Without that setting, nodes that
+wait for each other before they become ready never find each other.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from .source import Announcement
 __all__ = ["Dns"]
 
 _INTERVAL = 5.0
-"""Seconds between look-ups. Lowering it finds new nodes sooner, at the name service's cost."""
+"""Seconds between lookups. A lower value finds new nodes sooner and puts more load on the DNS server."""
 
 
 class Dns:
-    """Looks a name up again and again: `Dns("shop.default.svc.cluster.local", 7400)`."""
+    """Discovery by resolving a name periodically: `Dns("shop.default.svc.cluster.local", 7400)`."""
 
     is_explicit = False
 
     def __init__(self, name: str, port: int) -> None:
-        """Take the name that resolves to the nodes, and the port that they listen on.
+        """Set the name that resolves to the nodes, and the port that they listen on.
 
         Raises:
-            ConfigError: If either is none.
+            ConfigError: If the name or the port is invalid.
         """
         if not isinstance(name, str) or not name or ":" in name:
             raise ConfigError(f"Dns takes a name and a port, such as Dns('shop.svc', 7400), not {name!r}")
@@ -41,22 +41,22 @@ class Dns:
         self._task: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
-        """Return the call that makes it."""
+        """Return the equivalent constructor call."""
         return f"Dns({self._name!r}, {self._port})"
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
-        """Begin to look up; addresses that no longer resolve are withdrawn."""
+        """Start the periodic lookup. Addresses that disappear from the answer are withdrawn."""
         if self._task is not None:
             raise ConfigError("a Dns(...) serves one node; give each node its own")
         self._task = asyncio.create_task(self._look_up(found, gone), name=f"ringcast look up {self._name}")
 
     async def announce(self, announcement: Announcement) -> None:
-        """A name has no tags."""
+        """Do nothing: DNS discovery announces nothing."""
 
     async def stop(self) -> None:
-        """End looking up."""
+        """Stop the periodic lookup."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -1,15 +1,13 @@
-"""Nodes of one network segment find each other: multicast DNS service discovery.
+"""Discovery within one network segment, by multicast DNS service discovery.
 
-Each node announces `_ringcast._tcp.local.` with the cluster's discovery tag, its address and its port,
-and browses for the same tag, for ever, so that nodes that start apart still meet. The tag is made from
-the secret: it says "the same secret and cluster" to those who know both, and nothing to others. On the
-loopback nothing leaves the machine: only 127.0.0.1 is announced on and browsed.
+Each node announces `_ringcast._tcp.local.` with its address, its port and the cluster's discovery tag. It browses for
+that tag continuously, so nodes that start at different times still meet. The tag is derived from the secret and the
+cluster name, and reveals neither. A node that listens on loopback announces and browses only on 127.0.0.1.
 
-Anyone on the segment can announce anything, with a tag that was overheard, and withdraw what others
-have announced. So nothing is believed: an address is a place to dial, where TLS then shows who is
-there. What a flood of announcements can cost is bounded: `_SHOWN_MAX` addresses are remembered (the
-oldest gives way), after `_BURST` of them a new one is shown each `_PAUSE` seconds only, and an address of
-the loopback is taken by nodes that listen there, and no other.
+Announcements are untrusted: any host on the segment can copy a tag or withdraw another node's announcement. An
+announced address is only dialled, and TLS then authenticates the peer. The cost of a flood is bounded. At most
+`_REPORTED_MAX` addresses are kept, and the oldest is evicted. After a burst of `_BURST` addresses, one is reported
+every `_PAUSE` seconds. Only nodes that listen on loopback accept loopback addresses.
 
 References:
     RFC 6762 (multicast DNS), RFC 6763 (service discovery).
@@ -42,22 +40,22 @@ SERVICE_TYPE = "_ringcast._tcp.local."
 _ASK_LIMIT_MS = 3000
 
 _SHOWN_MAX = 256
-"""Announced addresses that are dialled again and again. One that answers is enough to join."""
+"""Maximum number of announced addresses kept for dialling. One address that answers is enough to join."""
 
 _ASKING_MAX = 32
-"""Announcements that came without their address, and are asked for it at a time."""
+"""Maximum number of concurrent queries for announcements that arrived without an address."""
 
 _PAUSE = 0.1
-"""Seconds from one announced address to the next in the long run: each is dialled at once, and again."""
+"""Seconds between reported addresses at the sustained rate. Each report causes repeated dials."""
 
 _BURST = 32
-"""Announced addresses that are shown without a pause, after there were none for a while."""
+"""Number of addresses that are reported without delay after a quiet period."""
 
 _NAME = re.compile(rf"[0-9a-f]{{16}}-([0-9a-f]{{2,32}})\.{re.escape(SERVICE_TYPE)}")
 
 
 def tag_in(name: str) -> str | None:
-    """Return the discovery tag in the name of an announcement, or None if it is not one of ours."""
+    """Return the discovery tag in a service name, or None if the name does not have ringcast's format."""
     match = _NAME.fullmatch(name)
     return match[1] if match else None
 
@@ -78,10 +76,10 @@ class Zeroconf:
     is_explicit = False
 
     def __init__(self, interfaces: Sequence[str] | None = None) -> None:
-        """Take the IP addresses of the interfaces to use; None for where the node listens.
+        """Select interfaces by their IP addresses. None selects the interfaces that the node listens on.
 
         Raises:
-            ConfigError: If it is not a list of IP addresses.
+            ConfigError: If `interfaces` is not a list of IP addresses.
         """
         takes = "Zeroconf(interfaces=...) takes a list of this machine's IP addresses, such as ['10.0.0.5']"
         if isinstance(interfaces, str) or (interfaces is not None and not interfaces):
@@ -105,14 +103,14 @@ class Zeroconf:
         self._changing = asyncio.Lock()
 
     def __repr__(self) -> str:
-        """Return the call that makes it."""
+        """Return the equivalent constructor call."""
         return f"Zeroconf(interfaces={self._interfaces!r})" if self._interfaces else "Zeroconf()"
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
-        """Announce and browse; without multicast it logs what to do instead, and goes on."""
-        # Imported here: nodes that do not use it need not pay for it.
+        """Start announcing and browsing. If multicast is unavailable, log the alternatives and return."""
+        # Imported lazily, so that nodes without multicast discovery save the import time.
         from zeroconf import InterfaceChoice, IPVersion
         from zeroconf.asyncio import AsyncZeroconf
 
@@ -146,7 +144,7 @@ class Zeroconf:
         return [host] if host is not None and ip_address(host).version == 4 else []
 
     async def announce(self, announcement: Announcement) -> None:
-        """Announce this instead of what was announced before, and browse anew for its tags."""
+        """Replace the current announcement, and restart browsing with its tags."""
         if self._multicast is None:
             return
         async with self._changing:
@@ -166,7 +164,7 @@ class Zeroconf:
             await (await withdraw(self._own))
         self._tags = announcement.tags
         host, port = split_address(announcement.address)
-        name = os.urandom(8).hex()  # tells nothing of the node, not even that it is the one of yesterday
+        name = os.urandom(8).hex()  # random, so that observers cannot identify or track the node
         self._own = AsyncServiceInfo(
             SERVICE_TYPE,
             f"{name}-{self._tags[0]}.{SERVICE_TYPE}",
@@ -174,11 +172,11 @@ class Zeroconf:
             addresses=[(await _literal(host)).packed],
             server=f"{name}.local.",
         )
-        # A new browser shows what is known already too, to whoever has other tags now.
+        # A new browser also reports cached services, which may match now that the tags have changed.
         self._browser = AsyncServiceBrowser(
             multicast.zeroconf, SERVICE_TYPE, handlers=[self._on_change], question_type=DNSQuestionType.QM
         )
-        # Names are random: asking first whether they are taken would cost half a second.
+        # Skip the probe for name conflicts: it takes half a second, and the name is random.
         register = cast(
             "Callable[..., Awaitable[Awaitable[object]]]",
             multicast.async_register_service,  # pyright: ignore[reportUnknownMemberType]
@@ -186,7 +184,7 @@ class Zeroconf:
         self._start(_finish(await register(self._own, cooperating_responders=True)))
 
     async def stop(self) -> None:
-        """Withdraw the announcement and browse no more."""
+        """Withdraw the announcement and stop browsing."""
         if self._multicast is None:
             return
         async with self._changing:
@@ -207,22 +205,22 @@ class Zeroconf:
             return
         if state_change is ServiceStateChange.Removed:
             self._withdraw(name)
-        # Others' announcements are not even asked about.
+        # Announcements of other clusters are not resolved.
         elif tag_in(name) in self._tags and name != self._own.name and name not in self._asking:
             info = AsyncServiceInfo(SERVICE_TYPE, name)
             if info.load_from_cache(zeroconf):
                 self._hear(name, info)
                 return
             if len(self._asking) >= _ASKING_MAX:
-                # The oldest gives way: the honest are answered at once.
+                # Cancel the oldest query: real nodes answer immediately.
                 self._asking.pop(next(iter(self._asking))).cancel()
             self._asking[name] = self._start(self._ask(zeroconf, name, info))
 
     async def _ask(self, zeroconf: Multicast, name: str, info: AsyncServiceInfo) -> None:
-        """Find out the address behind an announced name."""
+        """Resolve an announced service name to its address."""
         from zeroconf import DNSQuestionType
 
-        # By multicast: the nodes of one machine share a port, and a single answer may reach the wrong one.
+        # Request a multicast reply: nodes on one machine share a port, so a unicast reply may reach the wrong node.
         try:
             if await info.async_request(zeroconf, _ASK_LIMIT_MS, question_type=DNSQuestionType.QM):
                 self._hear(name, info)
@@ -232,7 +230,7 @@ class Zeroconf:
 
     def _hear(self, name: str, info: ServiceInfo) -> None:
         address = address_in(info)
-        # An announcement must not make nodes dial what listens on their own machine only.
+        # A remote announcement must not make a node connect to services on its own loopback interface.
         if address is None or ip_address(split_address(address)[0]).is_loopback is not self._is_loopback:
             return
         if len(self._waiting) >= _SHOWN_MAX:
@@ -273,7 +271,7 @@ class Zeroconf:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # What strangers send must not end the node, whatever the library makes of it.
+            # Only log: untrusted packets must not stop the node, whatever exception they cause in zeroconf.
             get_logger("ringcast.discovery").warning("an announcement failed", reason=repr(error))
 
 
@@ -282,7 +280,7 @@ async def _finish(announced: Awaitable[object]) -> None:
 
 
 async def _literal(host: str) -> IPv4Address | IPv6Address:
-    """Return the IP address of a host; names are not announced, for nobody should look up a stranger's."""
+    """Resolve a host to an IP address. Names are never announced, so that no node resolves an untrusted name."""
     try:
         return ip_address(host)
     except ValueError:

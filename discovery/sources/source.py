@@ -1,7 +1,6 @@
-"""Where addresses of other nodes come from: the port, and the simplest of its kinds.
+"""The `Source` protocol for peer discovery, and `Seeds`, a source with a fixed list of addresses.
 
-A source shows addresses and is not to be trusted with more; who answers there is found out by dialling.
-Sources of one node run on its membership loop.
+A source only supplies addresses; peers are authenticated when they are dialled. Sources run on the membership loop.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ __all__ = ["Announcement", "Seeds", "Source"]
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """What a node shows of itself.
+    """The information that a source needs to announce a node.
 
     Attributes:
-        tags: What tells nodes of one secret and cluster from others. The first is shown, each is looked for.
-        node_id: The node's id; for logs, not to be shown.
-        address: Where others dial it.
-        is_loopback: Whether it listens on this machine only, and must not be shown beyond.
-        listens_on: The IP address of the interface where it listens; None for all of them.
+        tags: Discovery tags, which identify the cluster and its secret. The first is announced; all are searched for.
+        node_id: The node's id. For logging only; it must not be announced.
+        address: The address that other nodes connect to.
+        is_loopback: Whether the node listens on loopback only, and so must not be announced to other machines.
+        listens_on: IP address of the listening interface; None for all interfaces.
     """
 
     tags: tuple[str, ...]
@@ -38,52 +37,48 @@ class Announcement:
 
 
 class Source(Protocol):
-    """Shows a node to others, and others to it, between `start` and `stop`.
-
-    `is_explicit` says whether a person named the addresses: another cluster's node there is
-    then a mistake to report, and not just a neighbour.
-    """
+    """A discovery mechanism: announces this node and reports peer addresses, between `start` and `stop`."""
 
     @property
     def is_explicit(self) -> bool:
-        """Whether a person named the addresses."""
+        """Whether the user listed the addresses. If so, finding another cluster's node there is an error."""
         ...
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
-        """Begin, without waiting for anyone to be found.
+        """Start discovery, without waiting for a peer to be found.
 
         Args:
-            announcement: What to show of this node.
-            found: Is called with each address, on this loop, as often as it is seen.
-            gone: Is called with an address that is withdrawn.
+            announcement: The information to announce about this node.
+            found: Call this on the current loop with each discovered address. Repeats are allowed.
+            gone: Call this with each withdrawn address.
         """
         ...
 
     async def announce(self, announcement: Announcement) -> None:
-        """Show this from now on, and look for its tags: the cluster's secret has changed."""
+        """Replace the announcement and search for its tags. Called when the cluster secret has changed."""
         ...
 
     async def stop(self) -> None:
-        """Withdraw, and end everything that was begun. May be called without `start`."""
+        """Withdraw the announcement and stop all background work. May be called without `start`."""
         ...
 
 
 class Seeds:
-    """Fixed addresses, such as `Seeds(["10.0.0.5:7400", "node2:7400"])`.
+    """Discovery from a fixed list of addresses, such as `Seeds(["10.0.0.5:7400", "node2:7400"])`.
 
-    They may name the node itself, so that all nodes can be given the same list. One that
-    does not answer is dialled again for ever.
+    The list may include the node itself, so all nodes can use the same list. An address that does not answer is retried
+    indefinitely.
     """
 
     is_explicit = True
 
     def __init__(self, addresses: Sequence[str]) -> None:
-        """Take addresses ``"host:port"``.
+        """Validate and store the ``"host:port"`` addresses.
 
         Raises:
-            ConfigError: If it is not a list of such addresses.
+            ConfigError: If `addresses` is not a list of such addresses.
         """
         takes = "Seeds takes a list of 'host:port', such as Seeds(['10.0.0.5:7400'])"
         if isinstance(addresses, str):
@@ -101,22 +96,22 @@ class Seeds:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses, as they are dialled."""
+        """The addresses in canonical form."""
         return self._addresses
 
     def __repr__(self) -> str:
-        """Return the call that makes it."""
+        """Return the equivalent constructor call."""
         return f"Seeds({list(self._addresses)!r})"
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
-        """Show every address once; who shows them dials them for ever."""
+        """Report each address once. The membership keeps redialling them."""
         for address in self._addresses:
             found(address)
 
     async def announce(self, announcement: Announcement) -> None:
-        """Addresses have no tags."""
+        """Do nothing: a seed list announces nothing."""
 
     async def stop(self) -> None:
-        """Nothing was begun."""
+        """Do nothing: a seed list has no background work."""

@@ -1,4 +1,4 @@
-"""The sources of one node at work: where others may be, and where this one says that it is."""
+"""Starts, updates and stops all discovery sources of one node."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from .source import Announcement, Source
 __all__ = ["Sources"]
 
 _LIMIT = 5.0
-"""Seconds that a source may take to begin or to end."""
+"""Timeout in seconds for a source's `start`, `announce` and `stop`."""
 
 
 class Sources:
-    """All sources of one node. One that does not work is logged, and the others go on.
+    """All discovery sources of one node. A failing source is logged, and the others keep running.
 
     Attributes:
-        named: The addresses that a person has named, as far as they are known.
+        named: The addresses reported so far by explicit sources, such as `Seeds`.
     """
 
     def __init__(
@@ -30,14 +30,14 @@ class Sources:
         on_found: Callable[[str], None],
         on_gone: Callable[[str], None],
     ) -> None:
-        """Start with nothing found.
+        """Store the sources without starting them.
 
         Args:
-            sources: Where to look.
+            sources: The sources to run.
             spawn: Starts tasks and owns them.
-            log: Takes the warnings.
-            on_found: Is told an address where somebody seems to be.
-            on_gone: Is told one where nobody is any more, unless a person has named it.
+            log: The logger for warnings.
+            on_found: Called with each discovered address.
+            on_gone: Called with each withdrawn address that is not in `named`.
         """
         self.named: set[str] = set()
         self._sources = sources
@@ -48,17 +48,17 @@ class Sources:
         self._started: list[Source] = []
 
     async def start(self, announcement: Announcement) -> None:
-        """Start one after the other."""
+        """Start the sources in order."""
         for source in self._sources:
             await self._start(source, announcement)
 
     def announce(self, announcement: Announcement) -> None:
-        """Say something else of this node from now on."""
+        """Pass a new announcement to all started sources."""
         for source in self._started:
             self._spawn(self._announce(source, announcement))
 
     async def stop(self) -> None:
-        """Withdraw what was announced, and end."""
+        """Stop all started sources, which withdraws their announcements."""
         for source in self._started:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_LIMIT):
@@ -71,8 +71,8 @@ class Sources:
             self._on_found(address)
 
         def gone(address: str) -> None:
-            # What a person has named is dialled for ever: whoever announces it as well, and withdraws
-            # that, must not be able to end it.
+            # Explicit addresses are never dropped. Otherwise an attacker could remove a seed by announcing its address
+            # and then withdrawing it.
             if address not in self.named:
                 self._on_gone(address)
 
@@ -81,7 +81,7 @@ class Sources:
                 await source.start(announcement, found, gone)
         except (OSError, TimeoutError) as error:
             self._log.warning("discovery does not work", source=repr(source), reason=repr(error))
-        # Not one that is another node's, and said so: that node will stop it.
+        # Not reached if the source raised ConfigError because another node uses it. That node will stop it.
         self._started.append(source)
 
     async def _announce(self, source: Source, announcement: Announcement) -> None:

@@ -1,1 +1,1 @@
-"""What a node must find again after a crash."""
+"""Crash-safe storage of a node's id and voter record in its data_dir."""

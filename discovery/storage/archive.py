@@ -1,8 +1,7 @@
-"""What a node finds again after a restart: its id, and what it owes as a voter.
+"""The contents of a node's data_dir: the node id, the voter record and a lock.
 
-One folder belongs to one node. It holds the id, which is made once; the voter's record, which is
-written anew before each vote leaves; and a lock that keeps a second process out, for two voters
-under one name could decide twice.
+The id is generated once. The voter record is rewritten before each vote is sent. The lock excludes a second process,
+because two voters with the same id could cause conflicting decisions.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ _VOTER = "voter"
 
 
 class Archive:
-    """The folder of one node."""
+    """Reads and writes the data_dir of one node."""
 
     def __init__(self, disk: Disk) -> None:
-        """Use a folder; the id is made if there is none.
+        """Load the node id, or generate and store one if there is none.
 
         Raises:
-            ConfigError: If what is there is no node's id.
+            ConfigError: If the id file does not contain a valid id.
         """
         self._disk = disk
         self._has_failed = False
@@ -48,14 +47,14 @@ class Archive:
             )
 
     def __str__(self) -> str:
-        """Show where it is."""
+        """Return the directory's path."""
         return str(self._disk)
 
     def claim(self) -> None:
-        """Take the folder for this process, until it ends or gives it back.
+        """Lock the directory until `release` is called or the process exits.
 
         Raises:
-            ConfigError: If another process has it, or it cannot be written.
+            ConfigError: If another process holds the lock, or the directory is not writable.
         """
         try:
             self._disk.lock()
@@ -67,17 +66,17 @@ class Archive:
             raise self._unwritable(error) from error
 
     def release(self) -> None:
-        """Give it back."""
+        """Unlock the directory."""
         self._disk.unlock()
 
     def begin(self, now_ms: int) -> Record:
-        """Return the record to go on with, under an incarnation above all before, which is on disk.
+        """Load the voter record, persist it with an incarnation higher than all earlier ones, and return it.
 
         Args:
-            now_ms: The wall clock; it may have been set back since the last run.
+            now_ms: The wall-clock time, which may have been set back since the last run.
 
         Raises:
-            ConfigError: If the record is damaged, or cannot be written.
+            ConfigError: If the record is corrupt or cannot be written.
         """
         try:
             found = decode_record(self._disk.read(_VOTER))
@@ -97,10 +96,10 @@ class Archive:
         return record
 
     def save(self, record: Record) -> None:
-        """Return when the record is sure to outlast a crash.
+        """Write the record atomically and durably.
 
         Raises:
-            OSError: If it cannot be written.
+            OSError: If the write fails.
         """
         try:
             if self._has_failed:
@@ -114,10 +113,10 @@ class Archive:
         self._has_failed = False
 
     def _recognize(self) -> None:
-        """See to it that the folder, which may have been away, is this node's; an empty one becomes it again.
+        """Check after a failed write that the directory still belongs to this node, and restore a missing id file.
 
         Raises:
-            OSError: If it is another node's, or cannot be written.
+            OSError: If the directory belongs to another node or is not writable.
         """
         try:
             found = self._disk.read(_NODE)

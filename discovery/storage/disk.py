@@ -1,10 +1,10 @@
-"""The port to a node's files: what it must find again after a crash.
+"""The `Disk` interface to a node's files, and its implementation on a real directory.
 
-A file that was written is certain to be there after a crash of the machine only when it was synced, and
-a name that was given or taken only when its folder was. `write` does both, in the one order that leaves
-either the old content or the new: it writes beside, syncs, renames, and syncs the folder.
+A file's content survives a machine crash only after the file was synced. Its name survives only after the directory was
+synced. `replace_file` does both, in the order that leaves either the old or the new content: write a temporary file,
+sync it, rename it, sync the directory.
 
-Paths are relative, with ``/`` between names; they stand for files in one folder of the node's own.
+Paths are relative to the node's directory, with ``/`` as the separator.
 """
 
 from __future__ import annotations
@@ -20,50 +20,50 @@ __all__ = ["Disk", "Folder", "replace_file"]
 
 
 class Disk(Protocol):
-    """What a node does with files."""
+    """The file operations that a node needs. Simulations provide their own implementation."""
 
     def read(self, path: str) -> bytes:
-        """Return a file's content.
+        """Return the file's content.
 
         Raises:
-            FileNotFoundError: If there is none.
+            FileNotFoundError: If the file does not exist.
         """
         ...
 
     def write(self, path: str, data: bytes) -> None:
-        """Make the file hold this, and nothing else; lost in a crash unless it is synced."""
+        """Create or overwrite the file. Not durable until `sync`."""
         ...
 
     def append(self, path: str, data: bytes) -> None:
-        """Add to the file's end; lost, or half there, after a crash unless it is synced."""
+        """Append to the file. Until `sync`, a crash may lose all or part of the data."""
         ...
 
     def sync(self, path: str) -> None:
-        """Return when the file's content is sure to outlast a crash.
+        """Make the file's content durable.
 
         Raises:
-            FileNotFoundError: If there is none.
+            FileNotFoundError: If the file does not exist.
         """
         ...
 
     def rename(self, path: str, name: str) -> None:
-        """Give the file another name, whoever has it; undone by a crash unless the folder is synced.
+        """Rename the file, replacing any file called `name`. Not durable until `sync_folder`.
 
         Raises:
-            FileNotFoundError: If there is none.
+            FileNotFoundError: If the file does not exist.
         """
         ...
 
     def remove(self, path: str) -> None:
-        """Take the file away; undone by a crash unless the folder is synced.
+        """Delete the file. Not durable until `sync_folder`.
 
         Raises:
-            FileNotFoundError: If there is none.
+            FileNotFoundError: If the file does not exist.
         """
         ...
 
     def sync_folder(self) -> None:
-        """Return when names are sure to outlast a crash."""
+        """Make the directory's entries durable."""
         ...
 
     def names(self) -> list[str]:
@@ -71,20 +71,20 @@ class Disk(Protocol):
         ...
 
     def lock(self) -> None:
-        """Keep other processes from locking the folder, until `unlock` or this one's end.
+        """Lock the directory exclusively, until `unlock` is called or the process exits.
 
         Raises:
-            BlockingIOError: If another one has it.
+            BlockingIOError: If another process holds the lock.
         """
         ...
 
     def unlock(self) -> None:
-        """Let others lock it."""
+        """Release the directory's lock."""
         ...
 
 
 def replace_file(disk: Disk, path: str, data: bytes) -> None:
-    """Make the file hold this: after a crash it holds the old or the new, and once this returns the new."""
+    """Replace the file's content atomically. The new content is durable when this returns."""
     beside = f"{path}.new"
     disk.write(beside, data)
     disk.sync(beside)
@@ -93,21 +93,21 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
 
 
 class Folder:
-    """The `Disk` of a real node: one folder."""
+    """A `Disk` backed by a directory of the file system."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        """Use a folder, which is made if it is not there."""
+        """Use the directory at `path`, creating it if necessary."""
         self._path = Path(path)
         self._path.mkdir(parents=True, exist_ok=True)
         self._lock: int | None = None
         tell_in_children(self)
 
     def forked(self) -> None:
-        """This is a forked child: the lock is its parent's, and must not outlast it."""
+        """Close the inherited lock file in a forked child, so that the lock does not outlive the parent."""
         self.unlock()
 
     def __str__(self) -> str:
-        """Show where it is."""
+        """Return the directory's path."""
         return str(self._path)
 
     def read(self, path: str) -> bytes:

@@ -1,8 +1,7 @@
-"""A voter's record as bytes, and back.
+"""The file format of the voter record: a 16-byte digest followed by one msgpack array.
 
-The file of a voter is small and is written as a whole: sixteen bytes of digest, then one
-msgpack array. What is damaged is not taken for a record that is not there: a voter that
-has forgotten its votes must not vote again under its old name.
+The file is small and always written whole. A corrupt record is an error and is never treated as missing, because a
+voter that has lost its votes must not vote again under the same id.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _unpack = cast("Callable[[bytes], object]", msgpack.unpackb)  # pyright: ignore[
 
 
 def encode_record(record: Record) -> bytes:
-    """Return the bytes to be written."""
+    """Encode a voter record, including its digest."""
     fields = [
         _VERSION,
         record.incarnation,
@@ -40,10 +39,10 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_record(data: bytes) -> Record:
-    """Return the record that was written.
+    """Verify and decode a voter record.
 
     Raises:
-        ValueError: If the bytes are damaged, or of another version.
+        ValueError: If the data is corrupt or has another format version.
     """
     digest, body = data[:_DIGEST_BYTES], data[_DIGEST_BYTES:]
     if blake2b(body, digest_size=_DIGEST_BYTES).digest() != digest:

@@ -1,13 +1,13 @@
-"""Writing the voter's record beside the loop, in order, so that a slow disk delays votes and nothing else.
+"""Writes voter records in order on a worker thread, so that a slow disk delays only votes.
 
-A disk may be full, read-only or gone for a while. What could not be written was not said, and is not said later: the
-cores are told what the disk holds, and go on from there. The others ask again, so a vote is tried anew as often as
-somebody wants it; and the record is, so that the disk catches up when it can.
+The disk may be temporarily full, read-only or missing. If a write fails, the messages that depend on it are dropped,
+and the protocol continues from the last record written. Peers repeat their requests, so the vote is retried as long as
+it is needed. The driver also retries the write, so that the disk catches up.
 
-After a sync that failed nobody knows which of the two records the disk holds, and a second sync of the same pages may
-succeed although they are lost. So nothing is synced twice: the next attempt writes a new file, and only what was
-written, synced and named without a fault counts. If the newer record is there all the same, nothing is wrong: it holds
-a vote that was not cast, and a voter that comes back with one is as good as one whose last word was lost.
+After a failed sync the disk may hold either record, and a second sync of the same pages may succeed although they are
+lost. Each attempt therefore writes a new file, and counts only if write, sync and rename all succeed. If a failed write
+reaches the disk anyway, no harm is done: a vote that is stored but not sent is equivalent to a vote lost in the
+network.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ __all__ = ["Recorder"]
 
 
 class Recorder:
-    """The pen of one voter."""
+    """Persists one voter's records, and holds messages back until their record is durable."""
 
     def __init__(
         self,
@@ -33,14 +33,14 @@ class Recorder:
         on_failed: Callable[[Record | None, OSError], None],
         written: Record | None = None,
     ) -> None:
-        """Write into this archive.
+        """Create an idle recorder.
 
         Args:
-            archive: Where the record is kept.
-            spawn: Starts tasks and owns them; that one fails ends the node.
-            on_written: Takes what had to wait for a record.
-            on_failed: Is told that nothing could be written, which record was the last, and why.
-            written: The record that is on disk.
+            archive: The storage for the record.
+            spawn: Starts tasks and owns them. A failed task stops the node.
+            on_written: Called after a write, with the messages that waited for it.
+            on_failed: Called after a failed write, with the last record written and the error.
+            written: The record that is currently on disk.
         """
         self._archive = archive
         self._spawn = spawn
@@ -52,7 +52,7 @@ class Recorder:
         self._is_writing = False
 
     def write(self, record: Record, then: Iterable[Send]) -> None:
-        """Write the record; one that has not been begun gives way to it."""
+        """Queue the record and the messages that wait for it. It replaces a record whose write has not started."""
         self._record = record
         self._waiting += then
         if not self._is_writing:
@@ -66,7 +66,7 @@ class Recorder:
             try:
                 await loop.run_in_executor(None, self._archive.save, record)
             except OSError as error:
-                # What waits by now rests on what was not written.
+                # Anything queued meanwhile depends on the record that was not written.
                 self._waiting, self._record = [], None
                 self._on_failed(self._written, error)
             else:

@@ -1,1 +1,1 @@
-"""Who seems to be alive: SWIM with Lifeguard."""
+"""Failure detection and gossip: SWIM with the Lifeguard extensions, free of I/O."""

@@ -1,8 +1,8 @@
-"""News that still has to be told, and which of it goes into the next datagram.
+"""The queue of claims (membership updates) to gossip, and their selection for the next datagram.
 
-Claims ride on pings and acks, and on datagrams of their own each gossip interval. Each is
-sent `retransmit_multiplier * ceil(log10(n + 1))` times; the least told goes first, so that
-fresh news overtakes old. A newer claim about a node replaces the older one in the queue.
+Claims are piggybacked on pings and acks, and sent in datagrams of their own each gossip interval. Each claim is sent
+`retransmit_multiplier * ceil(log10(n + 1))` times. The claim sent least often goes first, so new updates overtake old
+ones. A newer claim about a node replaces the queued one.
 
 References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, section 4.1.
@@ -18,7 +18,7 @@ __all__ = ["GossipQueue", "retransmit_limit", "wire_bytes"]
 
 
 def retransmit_limit(members: int, multiplier: int) -> int:
-    """Return how often one piece of news leaves a member, in a cluster of `members`."""
+    """Return how many times a member sends each claim in a cluster of this size."""
     return multiplier * math.ceil(math.log10(members + 1))
 
 
@@ -33,37 +33,37 @@ def wire_bytes(claim: Claim) -> int:
 
 
 class GossipQueue:
-    """The news of one member, by the node that each piece is about."""
+    """The claims that a member still has to gossip, at most one per node."""
 
     __slots__ = ("_order", "_waiting")
 
     def __init__(self) -> None:
-        """Start with nothing to tell."""
+        """Create an empty queue."""
         self._waiting: dict[str, tuple[int, int, Claim]] = {}
         self._order = 0
 
     def __len__(self) -> int:
-        """Return how many pieces of news wait."""
+        """Return the number of queued claims."""
         return len(self._waiting)
 
     def push(self, claim: Claim) -> None:
-        """Tell this from now on, in the place of whatever was told about the same node."""
+        """Queue a claim, replacing any queued claim about the same node."""
         self._order -= 1
         self._waiting[claim.id] = (0, self._order, claim)
 
     def drop(self, node_id: str) -> None:
-        """Tell nothing more about the node."""
+        """Remove the queued claim about the node, if any."""
         self._waiting.pop(node_id, None)
 
     def take(self, budget_bytes: int, limit: int) -> tuple[Claim, ...]:
-        """Return the claims for one datagram, and count them as told once more.
+        """Return the claims for one datagram, and count one transmission for each.
 
         Args:
-            budget_bytes: How much room the datagram has for claims.
-            limit: After how many tellings a claim is dropped; see `retransmit_limit`.
+            budget_bytes: Space for claims in the datagram.
+            limit: Transmissions after which a claim is dropped; see `retransmit_limit`.
         """
         taken: list[Claim] = []
-        # Least told first, then newest first: `_order` falls with each push.
+        # Fewest transmissions first, then newest first: `_order` decreases with each push.
         for told, order, claim in sorted(self._waiting.values(), key=lambda entry: entry[:2]):
             size = wire_bytes(claim)
             if size > budget_bytes:

@@ -1,9 +1,8 @@
-"""How far a node trusts its own observations.
+"""Lifeguard's local health multiplier: how far a node trusts its own observations.
 
-Lifeguard's first part, local health: missed acks, missing nacks and having to refute are
-signs that the trouble may be this node's own (a starved process, a full queue, a dead
-interface). The score scales the node's probe interval and timeout, so that a node that is
-slow itself accuses others late.
+Missed acks, missed nacks and having to refute a suspicion suggest a local problem, such as a starved process, a full
+queue or a dead interface. The score scales the probe interval and timeout, so a slow node waits longer before it
+suspects others.
 
 References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 4.1.
@@ -26,7 +25,7 @@ class Health:
 
     @property
     def multiplier(self) -> int:
-        """What probe interval and timeout are multiplied with: 1 to the limit."""
+        """The factor for the probe interval and timeout, from 1 to the limit."""
         return self.score + 1
 
     def worsen(self, by: int = 1) -> None:
@@ -34,9 +33,9 @@ class Health:
         self.score = min(self.score + by, self._limit - 1)
 
     def improve(self) -> None:
-        """Count one sign that all is well."""
+        """Lower the score by one after a successful probe."""
         self.score = max(self.score - 1, 0)
 
     def reset(self) -> None:
-        """Begin healthy again: what was missed while a node was cut off says nothing of it once it is back."""
+        """Reset the score: probes missed during a partition say nothing about the node's health afterwards."""
         self.score = 0

@@ -1,8 +1,7 @@
-"""Pings that a member sends for others: the helper's part of an indirect probe.
+"""The helper's side of an indirect probe: pings sent on behalf of another member.
 
-A helper that hears nothing from the target in time says so with a nack. The prober then
-knows that its own link works, and that the silence is the target's (Lifeguard's fourth
-part). An ack that comes later still is passed on.
+If the target does not answer in time, the helper sends a nack (a Lifeguard extension). The nack tells the prober that
+its own network works and that the target is at fault. A later ack is still forwarded.
 
 References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, section 3.1.
@@ -19,7 +18,7 @@ from ..profile import Profile
 __all__ = ["Relays"]
 
 _NACK_SHARE = 0.8
-"""The nack leaves after this share of the probe timeout, in time to be counted."""
+"""Fraction of the probe timeout after which the nack is sent, early enough for the prober to count it."""
 
 
 @dataclass(slots=True)
@@ -31,32 +30,32 @@ class _Relay:
 
 
 class Relays:
-    """The relayed pings under way, by the number that this helper gave them.
+    """The relayed pings in flight, keyed by this helper's own sequence number.
 
-    An asker is the member that the answer goes to, and the number that it knows the ping by.
+    The asker of a ping is the member that requested it. Replies to the asker carry the asker's sequence number.
     """
 
     __slots__ = ("_profile", "_relays")
 
     def __init__(self, profile: Profile) -> None:
-        """Start with none."""
+        """Create an empty table."""
         self._profile = profile
         self._relays: dict[int, _Relay] = {}
 
     def add(self, own_seq: int, asker: Claim, seq: int, now: float) -> None:
-        """A ping `own_seq` leaves at `now` for `asker`, who calls it `seq`."""
+        """Record that ping `own_seq` is sent at `now` for the asker's request `seq`."""
         nack_at = now + _NACK_SHARE * self._profile.probe_timeout
-        # Nobody waits for an answer longer than the slowest prober's probe lasts.
+        # No asker waits longer than a probe lasts at the worst health score.
         ends_at = now + self._profile.health_limit * self._profile.probe_interval
         self._relays[own_seq] = _Relay(asker, seq, nack_at, ends_at)
 
     def answered(self, own_seq: int) -> tuple[Claim, int] | None:
-        """Return whom to tell that the target answered, or None if nobody waits for it."""
+        """Remove an acknowledged ping. Return its asker and the asker's sequence number, or None if it is unknown."""
         relay = self._relays.pop(own_seq, None)
         return None if relay is None else (relay.asker, relay.seq)
 
     def silent(self, now: float) -> list[tuple[Claim, int]]:
-        """Return whom to tell, once each, that the target has not answered yet."""
+        """Return the asker and sequence number of each nack that has become due, and drop expired pings."""
         askers: list[tuple[Claim, int]] = []
         for own_seq, relay in sorted(self._relays.items()):
             if relay.nack_at is not None and now >= relay.nack_at:

@@ -1,9 +1,7 @@
-"""How long a suspect has to refute.
+"""The suspicion timeout: how long a suspected member has to refute.
 
-Lifeguard's second part: a suspicion starts with the long timeout and shrinks towards the
-short one as independent accusers confirm it. A single observer with a bad link must wait;
-several that agree need not. Its third and fourth parts, the word to the suspect itself and
-the nacks of helpers, are in `swim`.
+As in Lifeguard, a suspicion starts with the long timeout, which shrinks towards the short one as independent accusers
+confirm it. A single observer, whose own network may be faulty, therefore waits longest.
 
 References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 4.2.
@@ -42,25 +40,25 @@ def suspicion_timeout(confirmations: int, members: int, profile: Profile) -> flo
 
 
 class Suspicion:
-    """One running suspicion: when it began and who shares it."""
+    """The start time and the accusers of one active suspicion."""
 
     __slots__ = ("_accusers", "_since")
 
     def __init__(self, accuser: str, now: float) -> None:
-        """Start at `now`, on the word of `accuser`."""
+        """Start the suspicion at `now`, with its first accuser."""
         self._accusers = {accuser}
         self._since = now
 
     def confirm(self, accuser: str) -> bool:
-        """Count an accuser; return whether it is one that was not counted before."""
+        """Add an accuser, and return whether the accuser is new."""
         known = accuser in self._accusers
         self._accusers.add(accuser)
         return not known
 
     def postpone(self, seconds: float) -> None:
-        """Take `seconds` out of the count: this node was asleep and could hear no refutation."""
+        """Extend the timeout by `seconds` during which this node was paused and could not receive a refutation."""
         self._since += seconds
 
     def deadline(self, members: int, profile: Profile) -> float:
-        """Return when the suspect is to be declared dead, as things stand now."""
+        """Return when the suspect will be declared dead, given the current accusers."""
         return self._since + suspicion_timeout(len(self._accusers) - 1, members, profile)

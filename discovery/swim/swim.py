@@ -1,26 +1,23 @@
-"""SWIM with Lifeguard: who seems to be alive. A pure core; it only ever suspects and tells.
+"""The SWIM failure detector with the Lifeguard extensions, as a pure state machine that returns effects.
 
-Each member probes one other per probe interval, in an order that it shuffles each round: a
-datagram first; when that stays unanswered for the probe timeout, a few helpers are asked to
-ping in its place and the same ping goes over TCP in parallel. Who answers none of these is
-*suspect*, which is gossiped, and is declared dead when the suspicion runs out unrefuted.
-All four parts of Lifeguard are here: local health scales the probes (`health`), suspicion
-shrinks with independent accusers (`suspicion`), a suspect is told at once that it is
-suspected, and helpers answer with a nack, so that a prober can tell a dead target from its
-own dead link.
+Each member probes one peer per probe interval, in an order that is shuffled each round. A probe starts with a UDP ping.
+After the probe timeout, a few helpers are asked to ping the target, and the ping is also sent over TCP. A target that
+answers none of these is gossiped as *suspect*, and is declared dead unless it refutes in time.
 
-What is decided here: what to believe, whom to probe, what to gossip. What is left to
-others: who is a member (`agreement`), which addresses to dial (`contacts`), and all that
-touches a socket or a clock (`driver`).
+Lifeguard adds four things. Local health scales the probe timing (`health`). Independent accusers shorten a suspicion
+(`suspicion`). A suspect is notified immediately. Helpers send nacks, so a prober can distinguish a dead target from a
+fault in its own network (`relay`).
+
+This module only reports the status of peers. `discovery.agreement` decides membership, `sources.contacts` chooses the
+addresses to dial, and `discovery.driver` owns the sockets and the clock.
 
 Invariants:
-    * What is stored of a node never falls in the order of claims (`claim`).
-    * A member that learns of its own suspicion or death refutes it. The dead are shown what is
-      believed of them whenever they are heard, so that two sides of a partition that meet again
-      revive each other.
-    * Evidence from TCP (a refused connection) speeds up suspicion; it never kills.
-    * A node that slept (its tick came late) takes the lost time out of every running
-      count, for it could hear no answer meanwhile.
+    * A stored claim is never replaced by one of lower precedence (`messages.claims`).
+    * A member refutes any claim that it is suspect or dead. A message from a member believed dead is
+      answered with that claim, so the two sides of a healed partition revive each other.
+    * A refused TCP connection speeds up suspicion, but never marks a member as dead.
+    * A node that was paused (its tick came late) extends all running timeouts by the lost time,
+      because it could not receive answers meanwhile.
 
 References:
     Das, Gupta, Motivala. "SWIM". DSN 2002.
@@ -45,10 +42,10 @@ from .suspicion import Suspicion
 __all__ = ["Swim"]
 
 _UDP_MISSES_MAX = 3
-"""After so many probes that only TCP answered, the peer is probed by TCP from the start."""
+"""Probes answered only over TCP after which a peer's probes use TCP from the start."""
 
 _REFUSALS_MAX = 2
-"""So many refused connections in a row are as good as a failed probe: nobody listens there."""
+"""Consecutive refused connections that count as a failed probe."""
 
 _FRAMING_BYTES = 48
 """Upper bound of a datagram's bytes that are neither claims nor message strings."""
@@ -56,7 +53,7 @@ _FRAMING_BYTES = 48
 
 @dataclass(slots=True)
 class _Peer:
-    """What is kept of one other node."""
+    """The failure detector's state for one other node."""
 
     claim: Claim
     since: float
@@ -69,7 +66,7 @@ class _Peer:
 
 @dataclass(slots=True)
 class _Probe:
-    """The one probe under way."""
+    """The probe in progress; there is at most one."""
 
     target: str
     seq: int
@@ -108,32 +105,32 @@ class Swim:
         self.probes_failed = 0
         self.refutations = 0
 
-    # What is believed
+    # Queries
 
     def claims(self) -> tuple[Claim, ...]:
-        """Return what is believed of every node that is remembered, this one first."""
+        """Return the current claim about every known node, this node first."""
         return self.me, *(self._peers[node_id].claim for node_id in sorted(self._peers))
 
     def alive(self) -> list[Claim]:
-        """Return the other members that are not dead or gone, suspects included, by id."""
+        """Return the claims of all alive or suspected peers, sorted by id."""
         return [claim for claim in self.claims()[1:] if not claim.status.is_final]
 
     def knows_later(self, claim: Claim) -> bool:
-        """Return whether a later run of the claim's node is known; what the earlier one says is past."""
+        """Return whether a later incarnation of the claim's node is known, which makes the claim stale."""
         peer = self._peers.get(claim.id)
         return peer is not None and peer.claim.incarnation > claim.incarnation
 
-    # What happens
+    # Events
 
     def receive(self, envelope: Envelope, now: float, *, by_tcp: bool) -> list[Effect]:
-        """React to one message; `by_tcp` says which way it came, and replies go the same way."""
+        """Handle one message. Replies use the transport that the message arrived on (`by_tcp`)."""
         sender = envelope.sender
         if sender.id == self.me.id or self._has_left:
             return []
         effects = self._learn(sender, now)
         peer = self._peers[sender.id]
         if self.knows_later(sender):
-            # From before it came back anew; what it believed then it has forgotten since.
+            # The sender is an outdated incarnation, so its claims are ignored.
             return effects + self._answer_the_past(envelope, peer.claim)
         peer.refusals = 0
         if peer.claim.status.is_final:
@@ -158,9 +155,9 @@ class Swim:
         return effects
 
     def refused(self, address: str, now: float) -> list[Effect]:
-        """A TCP connection to the address was refused: nobody listens there.
+        """Handle a refused TCP connection to the address.
 
-        The first time it is tried once more; then whoever is known there becomes suspect.
+        The first refusal schedules a retry. The second makes every peer at that address a suspect.
         """
         effects: list[Effect] = []
         for peer in self._alive_at(address):
@@ -175,24 +172,24 @@ class Swim:
         return effects
 
     def disconnected(self, identity: tuple[str, int], now: float) -> list[Effect]:
-        """A TCP connection with this run of a node was lost: ask at once whether it is still there."""
+        """Schedule an immediate ping after a TCP connection to this incarnation was lost."""
         peer = self._peers.get(identity[0])
         if peer is not None and peer.claim.identity == identity and not peer.claim.status.is_final:
             peer.ask_again_at = now
         return []
 
     def send_failed(self) -> None:
-        """This machine could not send a datagram: no fault of the one it was for."""
+        """Count a local failure to send a datagram against this node's health, not against the recipient."""
         self.health.worsen()
 
     def go_on_as(self, incarnation: int) -> None:
-        """This node is another run of itself from now on."""
+        """Switch this node to a new incarnation and gossip it."""
         self.me = replace(self.me, incarnation=incarnation, refutation=0)
         self.health.reset()
         self._queue.push(self.me)
 
     def leave(self) -> list[Effect]:
-        """Say goodbye to everyone; from now on nothing is answered, probed or gossiped."""
+        """Tell all peers that this node leaves, and stop answering, probing and gossiping."""
         self._has_left = True
         goodbye = (replace(self.me, status=Status.LEFT),)
         effects: list[Effect] = []
@@ -243,7 +240,7 @@ class Swim:
         return self._probe.ends_at if self._probe.asked_others else self._probe.asks_others_at
 
     def _forgive_own_sleep(self, now: float) -> None:
-        # The probes are the steadiest of all deadlines, and so the yardstick.
+        # Probe deadlines are the most regular ones, so their lateness measures how long this node was paused.
         late = now - self._probe_deadline()
         if late <= self._profile.probe_timeout:
             return
@@ -255,7 +252,7 @@ class Swim:
             self._probe.asks_others_at += late
             self._probe.ends_at += late
 
-    # Beliefs
+    # Applying claims
 
     def _learn_all(self, claims: tuple[Claim, ...], now: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -270,7 +267,7 @@ class Swim:
         if peer is None:
             peer = self._peers[claim.id] = _Peer(claim, now)
             was = None
-            # A random place, or every joiner would be probed first by everyone at once.
+            # Insert at a random position; otherwise all members would probe a new node at the same time.
             self._order.insert(self._rng.randrange(len(self._order) + 1), claim.id)
         elif claim.supersedes(peer.claim):
             was = peer.claim.status
@@ -291,7 +288,7 @@ class Swim:
 
     def _answer_for_myself(self, claim: Claim, now: float) -> list[Effect]:
         if claim.incarnation > self.me.incarnation:
-            # Only who goes on as a still later run will be heard.
+            # Peers will ignore this node until it switches to a still later incarnation.
             return [Changed(claim, None)]
         if not claim.supersedes(self.me) or claim.status in (Status.ALIVE, Status.LEFT):
             return []
@@ -302,10 +299,10 @@ class Swim:
         return []
 
     def _hear_from_the_dead(self, envelope: Envelope, now: float) -> list[Effect]:
-        """React to a member that was declared dead and lives, which tells of a partition.
+        """Handle a message from a member that was declared dead, which indicates a healed partition.
 
-        It is shown all that is believed here, its own death with it, and refutes that. It may hold this
-        member dead as well.
+        The reply carries all local claims, so the sender learns of its supposed death and refutes it. The sender may
+        consider this node dead as well.
         """
         effects: list[Effect] = []
         for claim in envelope.claims:
@@ -316,10 +313,10 @@ class Swim:
         return effects
 
     def _answer_the_past(self, envelope: Envelope, latest: Claim) -> list[Effect]:
-        """Show an earlier run that still speaks the later one for whose sake it is not heard, if that is gone.
+        """Tell an outdated incarnation about the later one that supersedes it, if the later one is dead or has left.
 
-        Mostly it is a word that was long under way. But the later run may have been another process, with a copy of
-        the data_dir: then the one that has stayed is heard again only as a still later run.
+        Usually the message was just delayed. But the later incarnation may have been another process with a copy of the
+        data_dir. The surviving process must then switch to a still later incarnation to be accepted again.
         """
         if not latest.status.is_final or envelope.message == Exchange(False):
             return []
@@ -328,14 +325,14 @@ class Swim:
     def _suspect(self, peer: _Peer, now: float) -> list[Effect]:
         claim = replace(peer.claim, status=Status.SUSPECT, accuser=self.me.id)
         effects = self._learn(claim, now)
-        # Its refutation is the fastest way out of a mistake: it hears of it first, both ways.
+        # Notify the suspect over both UDP and TCP: its refutation is the fastest way to clear a false suspicion.
         effects.append(SendUdp(claim.address, claim.identity, Gossip(), (peer.claim,)))
         effects.append(Send(claim.address, Gossip(), (peer.claim,)))
         return effects
 
     def _expire_suspicions(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        # Again after each round: with fewer members left the others' time may be over as well.
+        # Repeat, because each death shrinks the cluster and with it the timeouts of the other suspicions.
         while expired := self._expired(now):
             for peer in expired:
                 effects += self._learn(replace(peer.claim, status=Status.DEAD), now)
@@ -423,7 +420,7 @@ class Swim:
             what = "answers over TCP only: datagrams are lost; open UDP on the same port"
             return [Warn(what, peer.claim.id, peer.claim.address)]
         self.probes_failed += 1
-        # Helpers that are silent too point at this node's own link, not at the target.
+        # Missing nacks indicate a fault in this node's network rather than in the target.
         self.health.worsen(probe.helpers - len(probe.nacks) if probe.helpers else 1)
         if peer.claim.status is Status.SUSPECT:
             return self._learn(replace(peer.claim, accuser=self.me.id), now)
@@ -479,10 +476,10 @@ class Swim:
             return []
         return [Send(self._rng.choice(others).address, Exchange(True), self.claims())]
 
-    # Plumbing
+    # Sending and lookup
 
     def _send(self, to: Claim, message: DatagramMessage, by_tcp: bool, about: Claim | None = None) -> Effect:
-        """Say it, with what is believed of the one spoken to if that is bad, and with news."""
+        """Build a send effect. It carries `about` unless that claim is ALIVE and, over UDP, the gossip that fits."""
         first = () if about is None or about.status is Status.ALIVE else (about,)
         if by_tcp:
             return Send(to.address, message, first)

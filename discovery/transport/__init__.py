@@ -1,1 +1,1 @@
-"""Sockets, connections and sealed datagrams of the membership."""
+"""Networking for the membership protocol: the listening port, TCP links and encrypted UDP datagrams."""

@@ -1,19 +1,16 @@
-"""Who may knock: how many new connections are taken, from whom, before anything is spent on them.
+"""Admission control for incoming connections, applied before any byte is read.
 
-A connection that has proved nothing yet costs a socket, and soon a TLS handshake, which is 5 ms of work. So
-new ones are rationed before a byte of them is read: by a rate for each address (`Rates`), and by how many
-may be at their handshake at a time (`Pending`), in all and from one address. Where there are too many the
-oldest gives way, for the honest are done within milliseconds, and those who stall are the oldest.
+An unauthenticated connection costs a socket and a TLS handshake of 5 ms. `Rates` limits the rate of new connections per
+address. `Pending` limits concurrent handshakes, in total and per address. At that limit the oldest connection is
+evicted, because legitimate peers finish within milliseconds.
 
-An attacker with many addresses must not shut the members out. Addresses of members of the present view
-have half of the places to themselves, and the rate of this machine. All others share one ration more,
-however many addresses they have: newcomers wait while there is a flood, and members do not notice it.
-Addresses are remembered only while they are not back at their full ration, 4,096 at most; the strangers
-beyond share one ration. Of an IPv6 address the first 64 bits count, which is the least that one host is
-given.
+An attacker with many addresses must not lock the members out. The addresses of this machine and of current members are
+*near*. They get a higher rate and no per-address handshake limit, since the nodes and other programs on one machine
+share an address. Half of the handshake slots are reserved for them. All other addresses (*strangers*) are also subject
+to one shared rate limit, so a flood delays joining nodes but not members.
 
-Nodes of one machine cannot be told apart by their address; theirs is a higher rate, and no limit but the
-overall one. They share it with whoever else runs programs there.
+At most 4,096 addresses are tracked, and those with a full token bucket are forgotten to make room. Further strangers
+share one bucket. IPv6 addresses are grouped by their /64 prefix, the least that one host is assigned.
 """
 
 from __future__ import annotations
@@ -30,25 +27,26 @@ __all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "o
 T = TypeVar("T", bound=Hashable)
 
 HOSTS_MAX = 4096
-"""Addresses whose ration is counted apart."""
+"""Maximum number of addresses with a token bucket of their own."""
 
 STRANGERS_AT_ONCE = 200
-"""New connections of strangers that are taken at once when there were none for a while: a cluster starts."""
+"""Burst size of the rate limit that all non-members share; large enough for a cluster that starts at once."""
 
 _OTHERS = "others"
 
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The numbers.
+    """Limits on incoming connections.
 
     Attributes:
-        timeout: Seconds that a handshake may take, and the preamble in it.
-        pending: Connections at their handshake, in all.
-        pending_each: The same for one address that is not this machine's.
-        rate: New connections a second from one address, and twice as many at once.
-        local_rate: The same for this machine's addresses and for those of members.
-        strangers_rate: New connections a second from all other addresses together; `STRANGERS_AT_ONCE` at once.
+        timeout: Seconds allowed for a handshake, including the preamble.
+        pending: Maximum number of concurrent handshakes.
+        pending_each: Maximum number of concurrent handshakes from one remote non-member address.
+        rate: New connections per second from one address. The burst size is twice the rate.
+        local_rate: Replaces `rate` for the addresses of this machine and of members.
+        strangers_rate: New connections per second from all other addresses together, with bursts of
+            `STRANGERS_AT_ONCE`.
     """
 
     timeout: float = 3.0
@@ -60,7 +58,7 @@ class Admission:
 
 
 def origin_of(host: str) -> str:
-    """Return what a remote address counts as: itself, or its network if it is of IPv6."""
+    """Return the rate-limiting key of a remote host: its IPv4 address, or its IPv6 /64 network."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -73,26 +71,26 @@ def origin_of(host: str) -> str:
 
 
 class Rates:
-    """A ration of new connections for each origin: it fills with time, and each connection takes one."""
+    """A token bucket for each origin. Each new connection takes one token."""
 
     def __init__(self, limits: Admission) -> None:
-        """Start with everybody's ration full."""
+        """Start with all buckets full."""
         self._limits = limits
         self._strangers, self._strangers_at = 0.0, float("-inf")
         self._used: dict[str, tuple[float, float]] = {}
-        """By origin: how many were taken of its ration, and when that was counted."""
+        """For each origin, the tokens used and the time of the last update."""
 
     def __len__(self) -> int:
         """Return how many origins are remembered."""
         return len(self._used)
 
     def takes(self, origin: str, *, is_near: bool, now: float) -> bool:
-        """Return whether one more may come, and count it if so.
+        """Return whether a new connection is allowed, and take a token if so.
 
         Args:
-            origin: Where it comes from, by `origin_of`.
-            is_near: Whether that is this machine, or a member's.
-            now: Seconds.
+            origin: The result of `origin_of` for the remote host.
+            is_near: Whether the host is this machine or a member's.
+            now: The current time in seconds.
         """
         rate = self._limits.local_rate if is_near else self._limits.rate
         if origin not in self._used and len(self._used) >= HOSTS_MAX:
@@ -106,43 +104,43 @@ class Rates:
         return is_taken
 
     def _takes_stranger(self, now: float) -> bool:
-        """Return whether one more stranger may come, and count it if so: many addresses are no way around."""
+        """Take a token from the bucket that all non-members share, and return whether one was available."""
         used = max(self._strangers - (now - self._strangers_at) * self._limits.strangers_rate, 0.0)
         is_taken = used + 1 <= STRANGERS_AT_ONCE
         self._strangers, self._strangers_at = used + is_taken, now
         return is_taken
 
     def _forget(self, now: float) -> None:
-        """Forget those whose ration is full again, by the slower rate."""
+        """Drop the origins whose bucket has refilled, assuming the slower rate."""
         rate = min(self._limits.rate, self._limits.local_rate)
         for origin in [origin for origin, (used, at) in self._used.items() if used <= (now - at) * rate]:
             del self._used[origin]
 
 
 class Pending(Generic[T]):
-    """What is at its handshake, oldest first."""
+    """A bounded set of connections whose handshake is in progress, oldest first."""
 
     def __init__(self, limits: Admission) -> None:
-        """Start with none."""
+        """Create an empty set."""
         self._limits = limits
         self._of: dict[T, tuple[str, bool]] = {}
         self._each: Counter[str] = Counter()
         self._far = 0
 
     def __len__(self) -> int:
-        """Return how many there are."""
+        """Return the number of pending connections."""
         return len(self._of)
 
     def __contains__(self, one: T) -> bool:
-        """Return whether this one is at it."""
+        """Return whether the connection is pending."""
         return one in self._of
 
     def all(self) -> tuple[T, ...]:
-        """Return them, oldest first."""
+        """Return the pending connections, oldest first."""
         return tuple(self._of)
 
     def add(self, one: T, origin: str, *, is_near: bool) -> T | None:
-        """Take one in; return the one that has to give way, if one has to. It is not among them any more."""
+        """Add a connection. Return the connection evicted to make room, if any, for the caller to close."""
         crowded = self._crowded(origin, is_near)
         if crowded is not None:
             self.discard(crowded)
@@ -152,7 +150,7 @@ class Pending(Generic[T]):
         return crowded
 
     def discard(self, one: T) -> None:
-        """One is done, or gone; any number of times."""
+        """Remove a connection if it is present."""
         found = self._of.pop(one, None)
         if found is not None:
             origin, is_near = found
@@ -162,7 +160,7 @@ class Pending(Generic[T]):
                 del self._each[origin]
 
     def _crowded(self, origin: str, is_near: bool) -> T | None:
-        """Return the one that gives way to one more: the oldest of its address, of the strangers, of all."""
+        """Choose a connection to evict if a limit is reached: the oldest of the origin, of non-members, or of all."""
         if not is_near:
             if self._each[origin] >= self._limits.pending_each:
                 return next(one for one, of in self._of.items() if of == (origin, False))

@@ -1,7 +1,7 @@
-"""The UDP socket: datagrams out and in, with names resolved aside.
+"""Sends and receives UDP datagrams, resolving host names in the background.
 
-Members may advertise names. A datagram to one that is not resolved yet is dropped, like any
-other lost datagram, while the name service is asked; answers are kept for a while.
+Members may advertise host names. Datagrams to a name are dropped until the name is resolved, which the protocol treats
+as packet loss. Resolved names are cached.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from ..address import split_address
 __all__ = ["Datagrams"]
 
 _RECEIVE_BYTES = 2048
-"""More than any datagram of ours: a longer one is cut, and so found malformed."""
+"""Receive buffer size, larger than any valid datagram. A longer datagram is truncated and then rejected."""
 
 _BURST = 64
-"""Datagrams read at a time before other work has its turn."""
+"""Maximum number of datagrams read in one iteration of the event loop."""
 
 _RESOLVED_FOR = 30.0
-"""Seconds that a resolved name is used."""
+"""Seconds after which a cached name is resolved again."""
 
 _NAMES_MAX = 1024
-"""Names that are kept; the one that was asked for longest ago gives way."""
+"""Size of the name cache. The least recently resolved name is evicted."""
 
 
 class Datagrams:
@@ -39,7 +39,7 @@ class Datagrams:
         on_datagram: Callable[[bytes], None],
         on_send_failed: Callable[[], None],
     ) -> None:
-        """Read from `sock`, which stays the caller's to close; `spawn` starts tasks and owns them."""
+        """Start reading from `sock`, which the caller must close. `spawn` starts tasks and owns them."""
         self._sock = sock
         self._spawn = spawn
         self._on_datagram = on_datagram
@@ -51,11 +51,11 @@ class Datagrams:
         self._loop.add_reader(sock, self._on_readable)
 
     def close(self) -> None:
-        """Read no more."""
+        """Stop reading. The socket stays open."""
         self._loop.remove_reader(self._sock)
 
     def send(self, address: str, data: bytes) -> None:
-        """Send one datagram; a failure of this machine is reported, others are just losses."""
+        """Send one datagram. Local failures call `on_send_failed`; other failures count as packet loss."""
         host, port = split_address(address)
         literal = self._literal(host)
         if literal is None:
@@ -64,7 +64,7 @@ class Datagrams:
             self._sock.sendto(data, (literal, port))
             self.sent += 1
         except (BlockingIOError, ConnectionRefusedError, socket.gaierror):
-            pass  # A full queue, an answer to an earlier datagram, another family's address: as good as lost.
+            pass  # Treated as packet loss: a full buffer, an earlier ICMP error, or the wrong address family.
         except OSError:
             self._on_send_failed()
 
@@ -98,6 +98,6 @@ class Datagrams:
             except BlockingIOError:
                 return
             except OSError:
-                continue  # What the network said of an earlier datagram.
+                continue  # An ICMP error for a datagram sent earlier.
             self.received += 1
             self._on_datagram(data)

@@ -1,7 +1,7 @@
-"""Frames in a stream of bytes: a length in four bytes, and then so many.
+"""Length-prefixed framing, free of I/O: a four-byte big-endian length, then the payload.
 
-A pure core. Nothing is allocated for a length that is only claimed: what is held is what has come,
-and a frame that claims more than the limit is an error before its first byte.
+Only received bytes are buffered; nothing is allocated for a declared length. A frame that exceeds the limit is rejected
+as soon as its header arrives.
 """
 
 from __future__ import annotations
@@ -12,41 +12,41 @@ HEAD_BYTES = 4
 
 
 def framed(data: bytes) -> bytes:
-    """Return the frame that holds the bytes."""
+    """Return `data` with its length prefix."""
     return len(data).to_bytes(HEAD_BYTES, "big") + data
 
 
 class Frames:
-    """Cuts what arrives into frames.
+    """Splits a byte stream into frames.
 
     Attributes:
-        limit: Bytes that a frame may have; may be changed between two frames.
+        limit: Maximum payload size in bytes. May be changed between frames.
     """
 
     __slots__ = ("_held", "limit")
 
     def __init__(self, limit: int) -> None:
-        """Hold nothing yet."""
+        """Start with an empty buffer."""
         self.limit = limit
         self._held = bytearray()
 
     def __len__(self) -> int:
-        """Return how many bytes wait to become a frame."""
+        """Return the number of buffered bytes."""
         return len(self._held)
 
     def add(self, data: bytes) -> None:
-        """Take in what has come."""
+        """Append received bytes to the buffer."""
         self._held += data
 
     def starts_with(self, mark: bytes) -> bool:
-        """Return whether what waits begins like this."""
+        """Return whether the buffer starts with `mark`."""
         return self._held.startswith(mark)
 
     def take(self) -> bytes | None:
-        """Return the next frame's bytes, or None if it has not come whole.
+        """Remove and return the next frame's payload, or return None if the frame is incomplete.
 
         Raises:
-            ValueError: If it claims to be longer than the limit; there is no way on from here.
+            ValueError: If the declared length exceeds the limit. The stream is unusable afterwards.
         """
         if len(self._held) < HEAD_BYTES:
             return None

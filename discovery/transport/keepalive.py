@@ -1,12 +1,10 @@
-"""Whether the other end of a TCP connection is still there: as this machine's kernel sees it.
+"""Detects an unreachable TCP peer from the kernel's connection statistics.
 
-Two ends look the same to who writes to them, for nothing more can be written: one whose machine is gone, or
-the way to it, and one whose program is busy and reads nothing for a while. The kernel knows better. A busy
-machine acknowledges what has come and answers each question whether there is room again; one that is gone
-answers nothing. TCP's own limit of time (``TCP_USER_TIMEOUT``) counts both alike, so it has to be as long as
-a program may be busy, and who is gone is found out here.
+Writes stall both when the peer is unreachable and when its process is too busy to read. The kernel sees a difference: a
+busy peer's machine still acknowledges data and answers window probes. ``TCP_USER_TIMEOUT`` treats both cases alike, so
+it must be long enough for a busy process. This module detects an unreachable peer sooner.
 
-Linux tells it (``TCP_INFO``); elsewhere a `Pulse` is always there.
+It needs Linux's ``TCP_INFO``. On other systems `Liveness` never reports a peer as gone.
 
 References:
     tcp(7); ``struct tcp_info`` in linux/tcp.h.
@@ -20,30 +18,32 @@ import struct
 __all__ = ["GONE_AFTER", "Pulse", "pulse_of"]
 
 GONE_AFTER = 5.0
-"""Seconds without any answer after which the other end is gone."""
+"""Seconds without an acknowledgement after which the peer counts as unreachable."""
 
 UNANSWERED = 2
-"""Questions, or repeated packets, without an answer from which on it counts: one answer may be held back by the
-other kernel, which does not answer more than two a second."""
+"""Unanswered probes or retransmissions at which the `GONE_AFTER` timer starts.
+
+One is not enough, because the peer's kernel answers at most two probes per second.
+"""
 
 _RETRANSMITS, _PROBES, _LAST_ACK = 2, 3, struct.Struct("=56xI")
 
 
 class Pulse:
-    """What is known of one connection, from look to look."""
+    """Tracks for how long one connection's peer has not acknowledged anything."""
 
     __slots__ = ("_since",)
 
     def __init__(self) -> None:
-        """Begin with a connection that answers."""
+        """Assume at first that the peer is reachable."""
         self._since: float | None = None
 
     def is_gone(self, info: bytes, now: float) -> bool:
-        """Take a look; return whether nothing has been heard of the other end for `GONE_AFTER` seconds.
+        """Record a sample, and return whether the peer has been silent for `GONE_AFTER` seconds.
 
         Args:
-            info: A ``struct tcp_info``; empty where there is none.
-            now: Monotonic seconds.
+            info: A ``struct tcp_info``; empty if unavailable.
+            now: Monotonic time in seconds.
         """
         if len(info) < _LAST_ACK.size or max(info[_RETRANSMITS], info[_PROBES]) < UNANSWERED:
             self._since = None
@@ -55,10 +55,10 @@ class Pulse:
 
 
 def pulse_of(connection: socket.socket) -> bytes:
-    """Return what the kernel knows of a connection, for `Pulse.is_gone`; empty if it tells nothing."""
+    """Return the connection's ``struct tcp_info`` for `Liveness.is_gone`, or empty bytes if unavailable."""
     if not hasattr(socket, "TCP_INFO"):
         return b""
     try:
         return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_ACK.size)
-    except (AttributeError, OSError):  # it has ended, or is no TCP connection, as in a simulation
+    except (AttributeError, OSError):  # closed, or not a real TCP socket, as in a simulation
         return b""

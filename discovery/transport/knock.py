@@ -1,9 +1,8 @@
-"""Knocks: sealed datagrams that say nothing, by which it is found out whether datagrams pass.
+"""Knocks: sealed datagrams that carry only a token and test whether UDP gets through.
 
-`ringcast doctor` asks that from outside of the membership. It knocks at a node by datagram, asks over TCP
-whether the knock was heard, and has the node knock back: so each direction is seen for itself. Who
-knocks has the cluster's secret, for the seal was opened before; a knock never gets to the cores, is never
-answered by datagram, and leaves nothing but its token, for a while.
+`ringcast doctor` sends a knock to a node, asks over TCP whether it arrived, and requests a knock in return. This tests
+each direction separately. Sealing a knock requires the cluster secret. A knock never reaches the membership protocol
+and never triggers a UDP reply; the node only remembers its token for a while.
 """
 
 from __future__ import annotations
@@ -12,14 +11,14 @@ __all__ = ["TOKEN_BYTES", "Knocks", "knock", "knocker", "token_in"]
 
 TOKEN_BYTES = 16
 _MARK = b"\xc1knock"
-"""What no message begins with: msgpack has no such byte."""
+"""Prefix of a knock. No message starts with it, because 0xc1 is not a valid msgpack type."""
 
 _KEPT = 64
-"""Tokens that are remembered; the oldest is forgotten."""
+"""Number of most recent tokens to remember."""
 
 
 def knock(token: bytes) -> bytes:
-    """Return what is to be sealed; `token` are `TOKEN_BYTES` random bytes."""
+    """Return the plaintext of a knock. `token` is `TOKEN_BYTES` random bytes."""
     assert len(token) == TOKEN_BYTES, "others are no tokens"
     return _MARK + token
 
@@ -31,23 +30,23 @@ def token_in(data: bytes) -> bytes | None:
 
 
 def knocker(token: bytes) -> tuple[str, int]:
-    """Return for whom a knock back is sealed: nobody else has that token, so nobody else can open it."""
+    """Return the recipient identity for sealing a return knock, which only the token's holder can then open."""
     return token.hex(), 0
 
 
 class Knocks:
-    """The knocks that were heard lately; may be asked from any thread."""
+    """The tokens of recently received knocks. Lookups are thread-safe."""
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Create an empty set."""
         self._tokens: dict[bytes, None] = {}
 
     def __contains__(self, token: object) -> bool:
-        """Return whether that knock was heard."""
+        """Return whether a knock with this token was received."""
         return token in self._tokens
 
     def hear(self, token: bytes) -> None:
-        """Remember it."""
+        """Remember the token of a received knock."""
         self._tokens[token] = None
         if len(self._tokens) > _KEPT:
             del self._tokens[next(iter(self._tokens))]

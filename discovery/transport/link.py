@@ -1,17 +1,17 @@
-"""One TCP connection between two memberships, from its socket to its end.
+"""One TCP connection of the membership protocol.
 
-Over TLS a link is the inside of a `Tunnel`: it sees no byte before both ends have proved who they are.
-Without TLS, which there is on the loopback only, it is the socket's own protocol.
+With TLS, a link is the inner protocol of a `Tunnel` and receives no data until both ends are authenticated. Without
+TLS, which is allowed on loopback only, the link is the socket's protocol itself.
 
-A link passes three stages, and each has its limits:
+A link has three stages:
 
-    unproven     `PROVING_LIMIT` seconds from the first moment: to connect, to shake hands and, for who
-                 was dialled, to hear a first frame that is understood
-    understood   `FRAME_LIMIT` seconds for a frame that has begun; between frames it may be silent for ever
-    ended        told once, with how it ended: that the other end's kernel closed a proven connection
-                 is evidence that a program is gone; that nothing was heard, or that this end closed, is none
+* Handshake: `HANDSHAKE_TIMEOUT` seconds in total to connect, to complete TLS and, on an incoming link, to receive a
+  first valid frame.
+* Established: a frame that has started must complete within `FRAME_TIMEOUT` seconds. There is no idle timeout.
+* Ended: the owner is notified once, with an `Ending`. If the peer's kernel closed an authenticated connection, that is
+  evidence that the peer's process has exited. A timeout or a local close is not.
 
-Nothing is promised of a frame that was sent: the cores repeat what matters.
+Delivery is not guaranteed: the protocol retransmits the messages that matter.
 """
 
 from __future__ import annotations
@@ -20,49 +20,47 @@ import asyncio
 import enum
 import socket
 import ssl
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, cast
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol, cast
 
 from ringcast.errors import HandshakeRefused
 
 from ...security.channels import MEMBERSHIP
 from ...security.identity import Identity
-from ...security.trust import explained
+from ...security.trust import Trust, explained
 from ...security.tunnel import Tunnel
 from .frames import Frames, framed
 from .preamble import preamble
 from .sockets import connected, fail_fast, stay
 
-if TYPE_CHECKING:
-    from .links import Links
-
-__all__ = ["FRAME_BYTES_MAX", "Ending", "Link"]
+__all__ = ["FRAME_BYTES_MAX", "Ending", "Link", "LinkOwner"]
 
 FRAME_BYTES_MAX = 4 << 20
-"""A longer claimed length closes the link; nothing is allocated for it."""
+"""Maximum frame size. A larger declared length closes the link before anything is allocated."""
 
 FIRST_FRAME_BYTES_MAX = 64 << 10
-"""The same, for a first frame of who has proved nothing, as without TLS."""
+"""Maximum size of the first frame from an unauthenticated peer, that is, without TLS."""
 
 PROVING_LIMIT = 3.0
-"""Seconds in which a link must have become one that is believed."""
+"""Seconds within which a new link must be established."""
 
 FRAME_LIMIT = 10.0
 """Seconds that a frame may take from its first byte to its last."""
 
 CLOSE_LIMIT = 1.0
-"""Seconds that last words may take to leave."""
+"""Seconds that a closing link may take to flush its write buffer."""
 
 WAITING_MAX = 64
-"""Frames that wait for a dial; the oldest gives way, for the cores repeat them anyway."""
+"""Maximum number of frames queued while connecting. The oldest is dropped, since the protocol retransmits."""
 
 UNSENT_BYTES_MAX = 8 << 20
-"""A peer that takes nothing for so long that this much is unsent is cut off."""
+"""Write buffer size above which the peer counts as stalled and the link is aborted."""
 
 _TLS_HELLO = b"\x16\x03"
 _TLS_ALERT = b"\x15\x03"
 _NO_TLS = bytes(5)
-"""What tells somebody who began with TLS that it is not spoken here: no record begins like this."""
+"""Reply to a TLS ClientHello when TLS is off. It is not a valid TLS record, so the peer's handshake fails."""
 
 
 class Ending(enum.Enum):
@@ -75,27 +73,57 @@ class Ending(enum.Enum):
     CLOSED_HERE = "this node closed it"
 
 
-class Link(asyncio.Protocol):
-    """One connection, or one that is being dialled.
+class LinkOwner(Protocol):
+    """The part of the connection pool that a `Link` uses.
 
     Attributes:
-        dialled: The address that this node dialled, or None when it was dialled.
-        is_watch: Whether it is kept for what its end will prove, and outlasts silence.
-        peer: The address that the other end names as its own, once it has spoken.
-        speaker: Id and incarnation of who speaks at the other end, once it has spoken.
-        identity: Who the other end has proved to be; None without TLS, and before it has.
-        objection: What this node, or the other, has against the connection, in words, if that is known.
+        trust: This node's identity and accepted peers.
+        spawn: Starts tasks and owns them.
+        on_frame: Called with a link and a frame's payload. Returns whether the link may stay open.
+        raw: The socket transports to abort at shutdown. Each link adds its own.
+        broken: Number of links closed because of invalid framing.
     """
 
-    def __init__(self, links: Links, dialled: str | None, *, is_watch: bool = False) -> None:
-        """Be one of the `links`; there is no connection yet."""
+    trust: Trust
+    spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    on_frame: Callable[[Link, bytes], bool]
+    raw: weakref.WeakKeyDictionary[asyncio.Transport, None]
+    broken: int
+
+    def admitted(self, connection: ssl.SSLObject) -> Identity:
+        """Return the peer's identity after the TLS handshake, or raise `HandshakeRefused`."""
+        ...
+
+    def proved(self, link: Link) -> None:
+        """Record that the link has completed its handshake and sent its queued frames."""
+        ...
+
+    def ended(self, link: Link, ending: Ending, error: Exception | None) -> None:
+        """Record that the link has ended. Called once per link."""
+        ...
+
+
+class Link(asyncio.Protocol):
+    """A membership connection, established or still connecting.
+
+    Attributes:
+        dialled: The address that this node dialled, or None for an incoming connection.
+        is_watch: Whether the link exists to detect the exit of the peer's process. Such a link survives long outages.
+        peer: The peer's advertised address, known after its first message.
+        speaker: The peer's node id and incarnation, known after its first message.
+        identity: The peer's authenticated identity; None without TLS and before the handshake completes.
+        objection: The reason why either end refused the connection, if known.
+    """
+
+    def __init__(self, owner: LinkOwner, dialled: str | None, *, is_watch: bool = False) -> None:
+        """Create an unconnected link and start its handshake timer."""
         self.dialled = dialled
         self.is_watch = is_watch
         self.peer: str | None = None
         self.speaker: tuple[str, int] | None = None
         self.identity: Identity | None = None
         self.objection: HandshakeRefused | None = None
-        self._links = links
+        self._owner = owner
         self._work: asyncio.Task[None] | None = None
         self._socket: socket.socket | None = None
         self._is_attached = False
@@ -111,7 +139,7 @@ class Link(asyncio.Protocol):
 
     @property
     def is_connected(self) -> bool:
-        """Whether there was a connection, proven or not."""
+        """Whether a TCP connection was ever made, authenticated or not."""
         return self._is_attached
 
     @property
@@ -120,24 +148,24 @@ class Link(asyncio.Protocol):
         peer = None if self._raw is None else self._raw.get_extra_info("peername")
         return str(peer[0]) if peer else "unknown"
 
-    # ---- towards a connection ----------------------------------------------------------------------
+    # ---- connecting --------------------------------------------------------------------------------
 
     def dial(self, address: str) -> None:
-        """Connect to the address, and talk to whoever is there."""
+        """Start connecting to the address."""
         self._begin(self._dial(address))
 
     def adopt(self, connection: socket.socket) -> None:
-        """Talk over a connection that another node has dialled."""
+        """Take ownership of an accepted socket and start the handshake."""
         self._socket = connection
         self._begin(self._attach())
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
-        self._work = self._links.spawn(work)
+        self._work = self._owner.spawn(work)
         self._work.add_done_callback(self._on_worked)
 
     def _on_worked(self, work: asyncio.Task[None]) -> None:
-        # A task that is cancelled before its first step runs nothing of what it was to do, not even its
-        # `finally`: so the socket is the link's, and not the task's, until a transport has it.
+        # A task cancelled before its first step does not even run its `finally` blocks. The link, not the task,
+        # therefore owns the socket until a transport takes it over.
         if not self._is_attached:
             if self._socket is not None:
                 self._socket.close()
@@ -154,7 +182,7 @@ class Link(asyncio.Protocol):
     async def _attach(self) -> None:
         assert self._socket is not None
         opening = preamble(MEMBERSHIP) if self.dialled else b""
-        trust = self._links.trust
+        trust = self._owner.trust
         context = trust.dialling(MEMBERSHIP) if self.dialled else trust.serving(MEMBERSHIP)
         outside: asyncio.Protocol = self
         if context is not None:
@@ -163,16 +191,16 @@ class Link(asyncio.Protocol):
         self._is_attached = True
         loop = asyncio.get_running_loop()
         self._raw, _ = await loop.connect_accepted_socket(lambda: outside, self._socket)
-        self._links.raw[self._raw] = None
-        if self._ending is not None:  # while the transport was made
+        self._owner.raw[self._raw] = None
+        if self._ending is not None:  # closed while the transport was being created
             self._raw.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Both ends are proven, or there is no TLS: say what waits to be said."""
+        """Check the peer's identity, if TLS is on, and send the queued frames."""
         self._transport = cast(asyncio.Transport, transport)
         if isinstance(transport, Tunnel):
             try:
-                self.identity = self._links.admitted(transport.get_extra_info("ssl_object"))
+                self.identity = self._owner.admitted(transport.get_extra_info("ssl_object"))
             except HandshakeRefused as error:
                 self.objection = error
                 self.close()
@@ -185,12 +213,12 @@ class Link(asyncio.Protocol):
         for data in self._waiting:
             self._transport.write(framed(data))
         self._waiting.clear()
-        self._links.proved(self)
+        self._owner.proved(self)
 
-    # ---- what comes and goes -----------------------------------------------------------------------
+    # ---- sending and receiving ---------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Send the bytes as a frame, now or once the other end is proven."""
+        """Send `data` as a frame, or queue it until the handshake completes."""
         if self._ending is not None or self._has_ended:
             return
         if self._transport is None:
@@ -202,13 +230,13 @@ class Link(asyncio.Protocol):
             self._transport.write(framed(data))
 
     def data_received(self, data: bytes) -> None:
-        """Pass whole frames on."""
+        """Pass each complete frame to the owner."""
         self._frames.add(data)
         was_amid = self._is_amid
         try:
             while self._ending is None and (frame := self._frames.take()) is not None:
                 was_amid = False
-                if not self._links.on_frame(self, frame):
+                if not self._owner.on_frame(self, frame):
                     self.close()
         except ValueError:
             self._break_off()
@@ -221,9 +249,9 @@ class Link(asyncio.Protocol):
             self._set_timer(FRAME_LIMIT)
 
     def understood(self, speaker: tuple[str, int], peer: str) -> str:
-        """The other end has said something that makes sense; return the address that it goes by.
+        """Record the sender of a valid message, and return the peer's address.
 
-        That is the one it named first: it cannot take the place of many.
+        The first advertised address is kept, so that one peer cannot take over the traffic to many addresses.
         """
         self.speaker = speaker
         self.peer = self.peer or peer
@@ -231,19 +259,19 @@ class Link(asyncio.Protocol):
         return self.peer
 
     def _break_off(self) -> None:
-        """What comes are no frames: say so if it helps, and end."""
+        """Close the link after invalid framing, and report a TLS mismatch if that is the cause."""
         assert self._transport is not None
         if self._frames.starts_with(_TLS_ALERT):
             self.objection = HandshakeRefused("it speaks TLS, and this node was started with tls=False")
         elif self._frames.starts_with(_TLS_HELLO):
             self._transport.write(_NO_TLS)
-        self._links.broken += 1
+        self._owner.broken += 1
         self.close()
 
-    # ---- the end -----------------------------------------------------------------------------------
+    # ---- closing -----------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Close, once what was written has left."""
+        """Close the link after flushing its write buffer."""
         if self._ending is None:
             self._ending = Ending.CLOSED_HERE
             if self._transport is None:
@@ -253,7 +281,7 @@ class Link(asyncio.Protocol):
                 self._set_timer(CLOSE_LIMIT)
 
     def cut(self, ending: Ending = Ending.CLOSED_HERE) -> None:
-        """Close at once; the rest is lost."""
+        """Close the link immediately, discarding unsent data."""
         self._ending = self._ending or ending
         self._abort()
 
@@ -264,7 +292,7 @@ class Link(asyncio.Protocol):
             self._raw.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The connection is gone, or its handshake failed."""
+        """Notify the owner that the connection has closed or its handshake has failed."""
         if isinstance(exc, ssl.SSLError) and self._ending is None:
             self.objection = HandshakeRefused(explained(exc))
         self._end(exc)
@@ -273,7 +301,7 @@ class Link(asyncio.Protocol):
         if not self._has_ended:
             self._has_ended = True
             self._set_timer(None)
-            self._links.ended(self, self._ending or _ending_of(error), error)
+            self._owner.ended(self, self._ending or _ending_of(error), error)
 
     def _set_timer(self, seconds: float | None) -> None:
         if self._timer is not None:

@@ -1,11 +1,10 @@
-"""TCP connections between memberships: which there are, and dialling when there is none.
+"""The pool of a node's membership connections, which dials on demand.
 
-A link serves both directions; whoever has something to say to an address uses the link that is
-there. Links are proven (`link`): over TLS both ends have shown a certificate of this cluster, and the
-driver compares it with every sender.
+A link carries messages in both directions, whichever end dialled. With TLS both ends present a certificate of this
+cluster, and the driver checks each message's sender against that certificate.
 
-What strangers can cost is bounded: of the connections that have proved nothing only so many are
-kept, and the oldest gives way, for the honest prove it at once. Nobody waits behind a stranger.
+The number of unauthenticated connections is bounded. At the limit the oldest is evicted, because legitimate peers
+authenticate quickly. A stalling connection therefore never blocks a new one.
 """
 
 from __future__ import annotations
@@ -28,26 +27,28 @@ from .link import Ending, Link
 __all__ = ["Links"]
 
 PENDING_MAX = 64
-"""Connections of others that have proved nothing yet. Each costs a handshake of about 2 ms, and that
-many at once are what may stand between two probes."""
+"""Maximum number of unauthenticated incoming connections.
+
+Each handshake costs about 2 ms, and this many must fit between two probes.
+"""
 
 DIALS_MAX = 256
-"""Dials under way: addresses come from the network, and each takes a file descriptor."""
+"""Maximum number of concurrent dials. Addresses come from the network, and each dial takes a file descriptor."""
 
 LINKS_PER_PEER_MAX = 8
-"""Two nodes that dial each other at once have two, and two that they watch each other by; and each may be
-half-open, and have a successor."""
+"""Maximum number of links to one node.
+
+Two nodes that dial each other simultaneously have two ordinary links and two watch links. Each of the four may be
+half-open and already have a replacement.
+"""
 
 
 class Links:
-    """All links of one node.
+    """All links of one node. Implements `LinkOwner`.
 
     Attributes:
-        trust: Who this node is, and whom it believes.
-        spawn: Starts tasks and owns them.
-        on_frame: Takes a link and a frame's bytes, and returns whether the link may stay.
-        broken: How often something came that is no frame.
-        crowded_out: How many gave way because too many were pending.
+        broken: Number of links closed because of invalid framing.
+        crowded_out: Number of links evicted because too many were pending.
     """
 
     def __init__(
@@ -59,15 +60,15 @@ class Links:
         on_lost: Callable[[Link, Ending], None],
         on_stranger: Callable[[Link, Ending], None],
     ) -> None:
-        """Start with none.
+        """Create an empty pool.
 
         Args:
-            trust: See above; so are `spawn` and `on_frame`.
-            spawn: See above.
-            on_frame: See above.
-            on_refused: Is told the address when nobody listens where this node dialled.
-            on_lost: Is told when a link ends that was understood once.
-            on_stranger: Is told when one ends that never was, although there was a connection.
+            trust: This node's identity and accepted peers.
+            spawn: Starts tasks and owns them.
+            on_frame: Called with a link and a frame's payload. Returns whether the link may stay open.
+            on_refused: Called with the address when a dial is refused.
+            on_lost: Called when a link ends that has delivered a valid message.
+            on_stranger: Called when a connected link ends without having delivered a valid message.
         """
         self.trust = trust
         self.spawn = spawn
@@ -85,7 +86,7 @@ class Links:
         self._no_links = asyncio.Event()
         self._no_links.set()
         self._is_closing = False
-        # Also those that linger after their link has ended, so that the other end can hear why.
+        # All socket transports, including those that outlive their link to tell the peer why it ended.
         self.raw: weakref.WeakKeyDictionary[asyncio.Transport, None] = weakref.WeakKeyDictionary()
         self.broken = 0
         self.crowded_out = 0
@@ -97,7 +98,7 @@ class Links:
     # ---- for the driver ----------------------------------------------------------------------------
 
     def send(self, address: str, data: bytes, answering: Link | None = None) -> None:
-        """Send the bytes to the address, over the link that is answered if there is one."""
+        """Send a frame over `answering` if given, otherwise over the address's link, dialling if necessary."""
         link = answering if answering is not None else self._by_address.get(address)
         if link is None:
             if self._is_closing:
@@ -107,7 +108,7 @@ class Links:
         link.write(data)
 
     def watch(self, address: str, data: bytes) -> None:
-        """Connect afresh to the address and send these bytes, over a link that nothing else goes over."""
+        """Open a dedicated watch link to the address, replacing any earlier one, and send `data` over it."""
         if not self._is_closing:
             if (old := self._watches.pop(address, None)) is not None:
                 old.close()
@@ -121,7 +122,7 @@ class Links:
         link.dial(address)
 
     def watching(self, address: str) -> Link | None:
-        """Return the link by which the address is watched, if it is there, or under way."""
+        """Return the address's watch link, established or connecting, or None."""
         return self._watches.get(address)
 
     def adopt(self, connection: socket.socket) -> None:
@@ -134,7 +135,7 @@ class Links:
         link.adopt(connection)
 
     def name(self, link: Link, sender: Claim) -> None:
-        """What came over the link was said by this member: use the link to reach it."""
+        """Associate the link with the sender of a message, and enforce the per-peer link limits."""
         is_first = link.speaker is None
         peer = link.understood(sender.identity, sender.address)
         if not link.is_watch:
@@ -151,18 +152,18 @@ class Links:
                     shared[0].close()
 
     def recheck(self) -> None:
-        """Close the links to those who would not be believed any more."""
+        """Close the links to peers that are no longer trusted."""
         for link in tuple(self._links):
             if link.identity is not None and not self.trust.accepts(link.identity):
                 link.close()
 
     async def flush(self) -> None:
-        """Dial no more, and wait until the dials under way have sent what waits for them."""
+        """Stop dialling, and wait until the dials in progress have sent their queued frames or failed."""
         self._is_closing = True
         await self._no_dials.wait()
 
     async def close(self) -> None:
-        """End all, last words first; cut them off by cancelling this."""
+        """Close all links gracefully. Cancelling this call aborts the remaining links."""
         self._is_closing = True
         try:
             for link in tuple(self._links):
@@ -173,29 +174,29 @@ class Links:
                 link.cut()
             for transport in tuple(self.raw):
                 transport.abort()
-            await asyncio.sleep(0)  # a transport closes its socket one turn after it was told to
+            await asyncio.sleep(0)  # an aborted transport closes its socket in the next loop iteration
 
     # ---- for the links -----------------------------------------------------------------------------
 
     def admitted(self, connection: ssl.SSLObject) -> Identity:
-        """Return who is at the other end of a connection whose handshake is done.
+        """Return the peer's identity after a completed TLS handshake.
 
         Raises:
-            HandshakeRefused: If it has no business here.
+            HandshakeRefused: If the peer may not use the membership channel.
         """
         identity = self.trust.peer(connection, MEMBERSHIP)
-        if not self.trust.accepts(identity):  # the handshake was begun before the change
+        if not self.trust.accepts(identity):  # its key was dropped during the handshake
             raise HandshakeRefused(f"{identity} has shown a certificate by a key of the secret that was dropped")
         return identity
 
     def proved(self, link: Link) -> None:
-        """The other end of the link has proved who it is; what waited for that was sent."""
+        """Record that the link has completed its handshake and sent its queued frames."""
         self._dialling.pop(link, None)
         if not self._dialling:
             self._no_dials.set()
 
     def ended(self, link: Link, ending: Ending, error: Exception | None) -> None:
-        """The link has ended: nothing more comes of it."""
+        """Remove an ended link and call the matching callback."""
         for kept in (self._links, self._pending, self._dialling):
             kept.pop(link, None)
         for address in (link.dialled, link.peer):

@@ -1,10 +1,10 @@
-"""The listening port: takes connections, reads their preambles, and hands them on.
+"""The listening port: accepts connections, reads their preambles, and dispatches them by channel.
 
-Those that are more than their address's ration are closed unread; of those that have not said what they
-want there are only so many (see `admission`).
+Connections above the rate limit are closed unread, and only a limited number may be waiting for their preamble (see
+`admission`).
 
-No task waits for a connection: its socket stands in one table from the moment it was accepted until
-it is handed on or closed, so that nothing that is cancelled can leave it open.
+No tasks are used. Each socket stays in one table from accept until it is dispatched or closed, so a cancellation cannot
+leak it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .preamble import PREAMBLE_BYTES, channel_of
 __all__ = ["Port"]
 
 _ACCEPTED_AT_ONCE = 16
-"""Connections that are accepted in one turn of the loop: what else is due comes in between."""
+"""Maximum number of connections accepted in one loop iteration, so that other work is not starved."""
 
 _ACCEPT_PAUSE = 0.1
 """Seconds until the next try when the process has no file descriptor left."""
@@ -34,12 +34,12 @@ class _Caller:
 
 
 class Port:
-    """Accepts on one socket until it is closed.
+    """Accepts connections on one listening socket.
 
     Attributes:
-        members: The hosts of the members of the present view.
-        strangers: How many connections did not say what they want, as it is said.
-        turned_away: How many were closed because their address had sent too many.
+        members: The hosts of the members in the current view.
+        strangers: Number of connections closed without a valid preamble.
+        turned_away: Number of connections closed by the rate limit.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class Port:
         on_connection: Callable[[socket.socket, bytes], None],
         admission: Admission | None = None,
     ) -> None:
-        """Serve `listener`, which stays the caller's to close, once `open` is called."""
+        """Prepare to accept on `listener`, which the caller must close. Nothing happens until `open`."""
         self._listener = listener
         self._on_connection = on_connection
         self._admission = admission if admission is not None else Admission()
@@ -61,12 +61,12 @@ class Port:
         self.turned_away = 0
 
     def open(self) -> None:
-        """Accept from now on; needs the running loop."""
+        """Start accepting. Requires a running event loop."""
         self._pause = None
         asyncio.get_running_loop().add_reader(self._listener, self._accept)
 
     def close(self) -> None:
-        """Accept no more, and close what has said nothing yet."""
+        """Stop accepting, and close the connections whose preamble is incomplete."""
         asyncio.get_running_loop().remove_reader(self._listener)
         if self._pause is not None:
             self._pause.cancel()
@@ -102,19 +102,19 @@ class Port:
         loop.add_reader(connection, self._listen_to, connection)
 
     def _is_near(self, connection: socket.socket, host: str) -> bool:
-        """Say whether an address is this machine's own, or a member's."""
+        """Return whether the host is this machine or a member's."""
         if is_loopback(host) or host in self.members:
             return True
         try:
             own: str = connection.getsockname()[0]
-        except OSError:  # it has hung up already
+        except OSError:  # the peer has already disconnected
             return False
         return host == own
 
     def _listen_to(self, connection: socket.socket) -> None:
         caller = self._pending[connection]
         try:
-            # Not a byte more: what follows is for whoever takes the connection.
+            # Read only the preamble: the following bytes belong to the channel's handler.
             said = connection.recv(PREAMBLE_BYTES - len(caller.said))
         except (BlockingIOError, InterruptedError):
             return

@@ -1,10 +1,9 @@
-"""The first eight bytes of every TCP connection to a node: who is to have it.
+"""The preamble: the first eight bytes of every TCP connection to a node, which select a channel.
 
-A node listens on one port. A connection begins with the magic ``RCST``, a version, a
-channel and two zero bytes; the channel says which part of the node takes over from there.
-Not a byte more is read before the connection is handed on, so the taker finds its stream
-whole, and starts TLS on it. The eight bytes are in clear and prove nothing: a handshake that is
-for another channel than they said fails (`security.channels`).
+A node listens on one port. A connection starts with the magic ``RCST``, a version, a channel and two zero bytes. The
+channel determines which part of the node handles the connection. The listener reads nothing beyond the preamble, so the
+handler can start TLS on the rest of the stream. The preamble is unauthenticated plaintext, but a TLS handshake for a
+different channel fails (`security.channels`).
 """
 
 from __future__ import annotations
@@ -22,6 +21,6 @@ def preamble(channel: bytes) -> bytes:
 
 
 def channel_of(data: bytes) -> bytes | None:
-    """Return the channel that eight bytes ask for, or None if they are no preamble."""
+    """Return the channel in a preamble, or None if `data` is not a valid preamble."""
     channel = data[len(_MAGIC) : len(_MAGIC) + 1]
     return channel if channel and data == preamble(channel) else None

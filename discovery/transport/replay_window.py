@@ -1,9 +1,8 @@
-"""Which of a sender's datagrams were here before: a replay window. A pure value.
+"""A sliding window that detects replayed datagrams.
 
-Datagrams are numbered; the network may reorder and repeat them. The window remembers the highest
-number that was accepted and, as the bits of one integer, which of the numbers before it were too. A
-number is new if it is above the highest, or within the window and unmarked. What is older than the
-window is taken for a repetition, because nobody can know better.
+Datagrams are numbered, and the network may reorder or duplicate them. The window stores the highest accepted number and
+a bitmap of the accepted numbers below it. A number is new if it is above the highest, or inside the window and
+unmarked. Numbers older than the window cannot be checked and count as replays.
 
 References:
     RFC 4303 (IPsec ESP), section 3.4.3.
@@ -14,18 +13,18 @@ from __future__ import annotations
 __all__ = ["WINDOW_SIZE", "Window"]
 
 WINDOW_SIZE = 1024
-"""How far behind the newest a datagram may arrive. Count of the sender's datagrams, to whomever."""
+"""How far a datagram may lag behind the newest one, counted in the sender's datagrams to all recipients."""
 
 _MASK = (1 << WINDOW_SIZE) - 1
 
 
 class Window:
-    """The numbers of one sender that were accepted here."""
+    """The sequence numbers recently accepted from one sender."""
 
     __slots__ = ("_highest", "_marks")
 
     def __init__(self) -> None:
-        """Start with none: whatever comes first is new."""
+        """Create an empty window, which accepts any first number."""
         self._highest = -1
         self._marks = 0
 
@@ -35,11 +34,11 @@ class Window:
         return behind < 0 or (behind < WINDOW_SIZE and not self._marks >> behind & 1)
 
     def mark(self, number: int) -> None:
-        """Remember a number that `is_new` has allowed, and that was proved to be the sender's."""
+        """Record a number. Call this only after `is_new` returned True and the datagram was authenticated."""
         ahead = number - self._highest
         if ahead <= 0:
             self._marks |= 1 << -ahead
             return
-        # A leap of 2^60 must not shift by as much: that integer would not fit into the memory.
+        # Avoid the shift for large jumps: shifting by 2^60 would exhaust memory.
         self._marks = (self._marks << ahead & _MASK if ahead < WINDOW_SIZE else 0) | 1
         self._highest = number

@@ -1,30 +1,28 @@
-"""How datagrams are sealed: who lacks the cluster's key can neither read, make nor repeat one.
+"""Authenticated encryption of datagrams: without the cluster's key they cannot be read, forged or replayed.
 
-A sealed datagram is a header in clear and an AES-256-GCM ciphertext, which authenticates both:
+A sealed datagram is a plaintext header and an AES-256-GCM ciphertext. The tag authenticates both:
 
     version (1)  key id (4)  start (16)  counter (8)  |  ciphertext  tag (16)
 
-* Each *start* of a node seals with a key of its own, HKDF-SHA256(gossip key, salt=start). The counter
-  is the nonce and counts all datagrams of the start, under whichever gossip key, so no nonce is ever
-  used twice.
-* A start is named by its wall clock in milliseconds (6 bytes) and 10 random bytes. The clock is no
-  part of what makes keys differ; it gives the starts an order, see below.
-* The recipient, member id and incarnation, is authenticated and not sent: nobody else can open the
-  datagram, and not the same node after a restart either, for that is a new incarnation.
-* Within one incarnation each sender's `Window` lets a datagram pass once.
+* A *start* identifies one startup of a node: the wall-clock time in milliseconds (6 bytes) and 10 random bytes. The
+  random bytes make a start unique; the time only orders the starts.
+* Each start has its own key, HKDF-SHA256(gossip key, salt=start). The counter is the nonce. It keeps counting when the
+  gossip key changes, so no nonce is reused.
+* The recipient's id and incarnation are authenticated but not sent. No other node accepts the datagram, nor does the
+  same node after a restart.
+* Within one incarnation, a replay `Window` per sender accepts each datagram once.
 
-Nothing is decoded, remembered or allocated for bytes that are not authentic: the key of a start that
-was never heard before is derived, tried, and kept with its window only if it opens the datagram.
+Unauthenticated data is not decoded and leaves no state. The key for an unknown start is derived and tried, and is kept
+with a new window only if it opens the datagram.
 
-Windows are bounded, `STARTS_MAX` of them; only members, who have the gossip key, can add one. At the
-bound the window of the start that was silent for longest gives way, and its datagrams must not become
-acceptable by that: it is remembered as the *floor* if it is the latest start that ever gave way, and a
-start without a window is refused unless it is later than the floor. New nodes are. A living one whose
-window gave way (more than `STARTS_MAX` talk here at once, or its clock was far behind) is not heard by
-datagram any more, and is probed over TCP.
+At most `STARTS_MAX` windows are kept, and only holders of the gossip key can add one. At the limit, the least recently
+used window is evicted. To prevent replays after an eviction, the latest start ever evicted is kept as the *floor*: a
+start without a window is accepted only if it is later than the floor, as new nodes are. A live node can fall below the
+floor if more than `STARTS_MAX` senders are active or its clock was far behind. Its datagrams are then rejected, and it
+is probed over TCP.
 
-Gossip keys may change at any time (`use`): the first seals, all open. The windows stay, so that a key
-that is dropped and comes back brings nothing old with it.
+Gossip keys may change at any time (`use`): the first key seals, and all keys open. The windows are kept, so removing a
+key and adding it again does not allow replays.
 
 References:
     NIST SP 800-38D (GCM), section 8.2.1 (deterministic nonces). RFC 5869 (HKDF).
@@ -75,7 +73,7 @@ class Unopened(enum.Enum):
 
 
 class _Sender:
-    """One start of another node: its keys, by the gossip key that each was made from, and its window."""
+    """The receiver's state for one start of another node: derived keys by gossip key id, and the replay window."""
 
     __slots__ = ("keys", "window")
 
@@ -85,17 +83,17 @@ class _Sender:
 
 
 class Seal:
-    """Seals what one start of a node sends, and opens what it gets."""
+    """Encrypts a node's outgoing datagrams, and verifies and decrypts incoming ones."""
 
     def __init__(self, keys: Sequence[tuple[bytes, bytes]], start: bytes) -> None:
-        """Begin to count.
+        """Derive the sending key and start the counter at zero.
 
         Args:
-            keys: Gossip keys: ids (4 bytes) and keys (32 bytes), see `use`.
-            start: Names this start and no other; see `start_of`.
+            keys: Gossip keys, as pairs of id (4 bytes) and key (32 bytes); see `use`.
+            start: The unique id of this startup; see `start_of`.
 
         Raises:
-            ValueError: If a key, an id or the start has another length, or there is no key.
+            ValueError: If there is no key, or a key, an id or the start has the wrong length.
         """
         if len(start) != _START_BYTES:
             raise ValueError(f"a start takes {_START_BYTES} bytes, not {len(start)}")
@@ -140,7 +138,7 @@ class Seal:
         return header + self._sealing.encrypt(_NONCE.pack(counter), data, _bound(header, member_id, incarnation))
 
     def open(self, data: bytes, member_id: str, incarnation: int) -> bytes | Unopened:
-        """Return what was sealed for this run of this node, or why that cannot be had. Never raises."""
+        """Return the plaintext of a datagram for this recipient, or the reason for rejecting it. Never raises."""
         if len(data) < OVERHEAD_BYTES_MAX or data[0] != VERSION:
             return Unopened.UNSEALED
         header = data[: _HEADER.size]
@@ -158,7 +156,7 @@ class Seal:
             opened = key.decrypt(_NONCE.pack(counter), data[_HEADER.size :], _bound(header, member_id, incarnation))
         except InvalidTag:
             return Unopened.UNSEALED
-        # From here on it is a member that speaks, and may be remembered.
+        # The datagram is authentic, so state may now be kept for its sender.
         if sender is None:
             sender = self._senders[start] = self._room()
         sender.keys[key_id] = key
@@ -167,7 +165,7 @@ class Seal:
         return opened
 
     def _room(self) -> _Sender:
-        """Return a new sender, after the one that was silent for longest has given way to it."""
+        """Create the state for a new sender, evicting the least recently active sender if the table is full."""
         if len(self._senders) >= STARTS_MAX:
             start, _ = self._senders.popitem(last=False)
             self._floor = max(self._floor, start)
@@ -175,11 +173,11 @@ class Seal:
 
 
 def start_of(started_ms: int, drawn: bytes) -> bytes:
-    """Return the name of a start.
+    """Return the unique id of one startup of a node.
 
     Args:
-        started_ms: Wall clock in milliseconds; only puts starts in order.
-        drawn: `START_RANDOM_BYTES` of good randomness, never used before.
+        started_ms: Wall-clock time in milliseconds; only used to order starts.
+        drawn: `START_RANDOM_BYTES` fresh, cryptographically random bytes.
     """
     return started_ms.to_bytes(_CLOCK_BYTES, "big") + drawn
 
@@ -189,5 +187,5 @@ def _derived(key: bytes, start: bytes) -> AESGCM:
 
 
 def _bound(header: bytes, member_id: str, incarnation: int) -> bytes:
-    """Return what is authenticated beside the data; all but the last part have a fixed length."""
+    """Return the associated data for GCM. It is unambiguous because only the last part varies in length."""
     return header + _INCARNATION.pack(incarnation) + member_id.encode()

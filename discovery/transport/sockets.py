@@ -1,4 +1,4 @@
-"""A node's sockets: TCP and UDP on one port, the address that others dial, and dialling them."""
+"""Socket setup: binding TCP and UDP to one port, finding the advertised address, connecting, and TCP timeouts."""
 
 from __future__ import annotations
 
@@ -16,28 +16,31 @@ from ..address import ListenOn, is_wildcard, join_address, split_address
 __all__ = ["UNREAD_SECONDS", "Bound", "advertised_address", "bind", "connected", "fail_fast", "outlast", "stay"]
 
 _BACKLOG = 1024
-"""A cluster that starts at once dials everyone at once; none of it may be dropped."""
+"""Listen backlog. When a whole cluster starts, all nodes connect at once, and none should be dropped."""
 
 _FREE_PORT_TRIES = 32
 
 _UNACKNOWLEDGED_MS_MAX = 5000
-"""The kernel drops a connection whose data stays unacknowledged: a half-open one must not swallow
-frames for the quarter of an hour that TCP would try."""
+"""Milliseconds that data may stay unacknowledged before the kernel drops the connection.
+
+With TCP's default, a half-open connection would swallow frames for about 15 minutes.
+"""
 
 _IDLE_SECONDS = 30
-"""After so long without a word the kernel asks whether the other end is there: a machine that lost its
-power says no goodbye, and its connections must not stay for ever."""
+"""Idle seconds before keepalive probes start. They clean up connections to a machine that has lost power."""
 
 
 UNREAD_SECONDS = 90.0
-"""How long an end may read nothing though there is something for it, as one does whose program is busy: longer
-than the event loop of a node may stand still, `NodeConfig(stuck_after=60)`."""
+"""Seconds that a busy peer may leave data unread before its connection is dropped.
+
+This is longer than a node's event loop may be blocked, `NodeConfig(stuck_after=60)`.
+"""
 
 _PATIENCE_MS = 24 * 3600 * 1000
-"""A connection that is kept for what its end will prove stays for so long without a word."""
+"""Milliseconds that a watch connection survives without an acknowledgement."""
 
 _QUESTION_SECONDS = 2
-"""How often the kernel asks meanwhile: a machine that is back without the process answers with a reset."""
+"""Keepalive interval of a watch connection. A machine that is back without the process answers with a reset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,17 +60,16 @@ class Bound:
     port: int
 
     def close(self) -> None:
-        """Close both."""
+        """Close both sockets."""
         self.tcp.close()
         self.udp.close()
 
 
 def bind(listen: str) -> Bound:
-    """Bind where `listen` says; may block on a name service.
+    """Bind TCP and UDP to the first free port of `listen`. May block on DNS.
 
     Raises:
-        ConfigError: If `listen` cannot be read, its host is not of this machine, or every
-            port that it names is in use.
+        ConfigError: If `listen` is malformed, its host is not local, or all its ports are in use.
     """
     where = ListenOn.parse(listen)
     try:
@@ -75,7 +77,7 @@ def bind(listen: str) -> Bound:
     except OSError as error:
         raise ConfigError(f"listen={listen!r}: the host cannot be resolved ({error})") from error
     family, host = found[0][0], str(found[0][4][0])
-    # The kernel gives a port that TCP has free; UDP may have it in use, so ask again.
+    # The kernel picks a free TCP port, which may be in use for UDP, so try several times.
     ports = [0] * _FREE_PORT_TRIES if where.first_port == 0 else where.ports
     reason = ""
     for port in ports:
@@ -94,7 +96,7 @@ def bind(listen: str) -> Bound:
 def _bind_both(family: socket.AddressFamily, host: str, port: int) -> Bound:
     with contextlib.ExitStack() as undo:
         tcp = undo.enter_context(socket.socket(family, socket.SOCK_STREAM))
-        # Only lets a port be taken whose old connections linger; it never shares a listener.
+        # Allows binding while old connections are in TIME_WAIT; it does not allow a second listener.
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         tcp.bind((host, port))
         port = int(tcp.getsockname()[1])
@@ -108,14 +110,14 @@ def _bind_both(family: socket.AddressFamily, host: str, port: int) -> Bound:
 
 
 def advertised_address(bound: Bound, advertise: str | None) -> str:
-    """Return the address that others are to dial.
+    """Return the address that other nodes should connect to.
 
     Args:
-        bound: Where this node listens.
-        advertise: What the user says, ``"host"`` or ``"host:port"``; None to find out.
+        bound: The node's bound sockets.
+        advertise: The configured ``"host"`` or ``"host:port"``; None to detect the address.
 
     Raises:
-        ConfigError: If it is a wildcard, cannot be read, or cannot be found out.
+        ConfigError: If the address is a wildcard, is malformed, or cannot be detected.
     """
     if advertise is None:
         host = _outgoing_host(bound) if is_wildcard(bound.host) else bound.host
@@ -132,12 +134,12 @@ def advertised_address(bound: Bound, advertise: str | None) -> str:
 
 
 def _outgoing_host(bound: Bound) -> str:
-    """Return this machine's address on the way to elsewhere; connecting UDP sends nothing."""
+    """Return the local address of the default route. Connecting a UDP socket finds it without sending anything."""
     outside = "2001:db8::1" if bound.udp.family is socket.AF_INET6 else "192.0.2.1"
     with socket.socket(bound.udp.family, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
         probe.connect((outside, 9))
         return str(probe.getsockname()[0])
-    # There is no way to elsewhere: a network of its own.
+    # No default route: the network is isolated.
     for host in _interface_hosts(bound.udp.family):
         return host
     raise ConfigError(
@@ -148,7 +150,7 @@ def _outgoing_host(bound: Bound) -> str:
 
 def _interface_hosts(family: socket.AddressFamily) -> list[str]:
     """Return this machine's addresses that others on its networks can dial."""
-    import ifaddr  # comes with zeroconf; needed where there is no route to elsewhere only
+    import ifaddr  # a dependency of zeroconf; only needed without a default route
 
     hosts = [
         ip_address(str(found.ip[0] if found.is_IPv6 else found.ip))
@@ -160,14 +162,14 @@ def _interface_hosts(family: socket.AddressFamily) -> list[str]:
 
 
 async def connected(address: str) -> socket.socket:
-    """Return a non-blocking socket that is connected to the address: to the first of its host's that answers.
+    """Connect to the first IP address of the host that accepts, and return the non-blocking socket.
 
-    Sets no limit of time; may be cancelled.
+    There is no timeout. Cancellation is safe.
 
     Raises:
-        ConnectionRefusedError: If nobody listens at any of them, which is evidence.
-        OSError: If there is no connection for another reason, too.
-        ValueError: If it is no address.
+        ConnectionRefusedError: If every IP address refused, which is evidence that no process listens.
+        OSError: If all attempts failed, at least one of them for another reason.
+        ValueError: If the address is malformed.
     """
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
@@ -190,31 +192,31 @@ async def connected(address: str) -> socket.socket:
 
 
 def fail_fast(connection: socket.socket) -> None:
-    """See that small frames leave at once, and that a connection to nobody ends soon."""
+    """Configure a socket to send small frames immediately and to fail soon if the peer is unreachable."""
     _set_limits(connection, _UNACKNOWLEDGED_MS_MAX, _IDLE_SECONDS, 1)
 
 
 def outlast(connection: socket.socket, seconds: float = UNREAD_SECONDS) -> None:
-    """See that a connection outlasts so many seconds in which a busy program reads nothing.
+    """Configure a socket to stay open while a busy peer reads nothing for up to `seconds`.
 
-    Who is gone is to be told by a `Pulse`: the kernel has one limit for both.
+    The kernel applies the same timeout to unreachable peers, so use `Liveness` to detect them sooner.
     """
     _set_limits(connection, int(seconds * 1000), _IDLE_SECONDS, 1)
 
 
 def stay(connection: socket.socket) -> None:
-    """See that a connection outlasts silence, and that a reset is noticed as soon as one can come."""
+    """Configure a watch socket to survive long outages, and to notice a reset as soon as the peer is reachable."""
     _set_limits(connection, _PATIENCE_MS, _QUESTION_SECONDS, _QUESTION_SECONDS)
 
 
 def _set_limits(connection: socket.socket, unacknowledged_ms: int, idle: int, interval: int) -> None:
     options = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)]
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux; it also says when unanswered questions are enough
+    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux; the option also limits unanswered keepalive probes
         options += [
             (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms),
             (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle),
             (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval),
         ]
     for level, name, value in [*options, (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]:
-        with contextlib.suppress(OSError):  # it may have been reset already, which shows soon enough
+        with contextlib.suppress(OSError):  # the connection may already be reset; the next read reports that
             connection.setsockopt(level, name, value)

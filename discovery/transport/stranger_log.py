@@ -1,4 +1,4 @@
-"""What is said of whoever is no member of this cluster: to a person who named it, and in the log, once each."""
+"""Reports failed handshakes and refused joins: once per peer in the log, and as an error for seed addresses."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from .link import Ending, Link
 __all__ = ["Strangers"]
 
 _TOLD_MAX = 100
-"""Strangers that are logged, once each: they must not fill the log."""
+"""Maximum number of peers that are logged, so that unknown peers cannot flood the log."""
 
 
 class Strangers:
-    """Those whom one node has met and cannot join, or who cannot join it."""
+    """Counts and logs the peers that this node cannot join, or that cannot join this node."""
 
     def __init__(
         self,
@@ -30,14 +30,15 @@ class Strangers:
         log: Any,
         on_refusal: Callable[[HandshakeRefused | ConfigError], None],
     ) -> None:
-        """Have met nobody.
+        """Start with no peer logged.
 
         Args:
-            trust: Who this node is, and whom it believes.
-            named: The addresses that a person has named; it grows.
-            counts: Where they are counted.
-            log: Takes the warnings.
-            on_refusal: Is told why somebody whom a person has named cannot be joined.
+            trust: This node's identity and accepted peers.
+            named: A live collection of the explicitly configured addresses.
+            counts: The counters to increment.
+            log: The logger for warnings.
+            on_refusal: Called with the error when a configured address cannot be joined, or a member excludes this
+                node.
         """
         self._trust = trust
         self._named = named
@@ -47,12 +48,12 @@ class Strangers:
         self._told: set[str] = set()
 
     def ended(self, link: Link, ending: Ending) -> None:
-        """A connection has ended before anything was understood."""
+        """Report a connection that ended before its first valid message."""
         address = link.dialled
         if link.objection is None:
             self._counts["handshakes_unfinished"] += 1
             if address in self._named and ending is not Ending.CLOSED_HERE:
-                # It may be a node that is just ending, so it is no reason to give up.
+                # Only a warning: the peer may be a node that is shutting down.
                 self._tell_once(str(address), "no node answers there", address=address, reason=ending.value)
             return
         self._counts["handshakes_refused"] += 1
@@ -67,7 +68,7 @@ class Strangers:
         )
 
     def refused(self, link: Link, refusal: Refused) -> None:
-        """Whoever is at the other end says that it is of another cluster or version."""
+        """Report that the peer has another cluster name or protocol version."""
         if link.dialled is not None:
             self._refuse(
                 link.dialled,
@@ -77,19 +78,19 @@ class Strangers:
             )
 
     def excluded(self, why: str, member: str, address: str) -> None:
-        """A member of this very cluster does not let this node in."""
+        """Report that a member of this node's own cluster does not let this node join."""
         what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}"
         self._tell_once(f"excluded by {address}", what)
         self._on_refusal(ConfigError(what))
 
     def impostor(self, sender: str, shown_by: str) -> None:
-        """A member has spoken in the name of another one."""
+        """Report a message whose sender does not match the connection's peer."""
         self._counts["impostors"] += 1
         if self._counts["impostors"] == 1:
             self._log.warning("a message was refused", sender=sender, shown_by=shown_by)
 
     def _refuse(self, address: str, reason: str) -> None:
-        """Whoever is at the address cannot be joined; that a person named it is an error."""
+        """Log that the peer cannot be joined, and call `on_refusal` if its address was configured explicitly."""
         self._tell_once(address, "no member of this cluster", address=address, reason=reason)
         if address in self._named:
             self._on_refusal(HandshakeRefused(reason))

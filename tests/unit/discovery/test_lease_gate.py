@@ -1,4 +1,4 @@
-"""The gate between two threads: leases open it, a fence shuts it until the loop has passed."""
+"""The lease gate: a lease opens it, and a fence shuts it until the actors' loop calls `passed`."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_as_often_as_it_was_shut_it_has_to_be_passed() -> None:
     assert not gate.is_open
     gate.passed()
     assert gate.is_open
-    # What was granted before the last run was over is not its successor's.
+    # A lease granted to the previous incarnation does not carry over.
     gate.shut()
     gate.passed()
     assert not gate.is_open

@@ -10,7 +10,7 @@ def contacts() -> Contacts:
 
 
 def dials(core: Contacts, until: float) -> list[float]:
-    """Return when the core dials, driven by its deadlines."""
+    """Tick from deadline to deadline, and return the times of the dials."""
     times: list[float] = []
     while (now := core.next_deadline()) <= until:
         times += [now for _ in core.tick(now)]
@@ -91,7 +91,7 @@ def test_where_a_member_was_lost_is_dialled_on_though_the_announcement_is_withdr
     assert dials(core, 100.0)[-1] > 60.0
     core.tick(20.0 + LOCAL.dead_remembered)
     assert len(core) == 0
-    # Shown again it is dialled for ever, and only then.
+    # Only an address that is discovered again is dialled indefinitely.
     core.found("a:1", 10.0)
     core.remember("a:1", 20.0)
     core.tick(20.0 + LOCAL.dead_remembered)

@@ -1,4 +1,4 @@
-"""Nodes by a name of the DNS."""
+"""Discovery through a DNS name."""
 
 from __future__ import annotations
 

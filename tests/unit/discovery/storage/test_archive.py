@@ -1,4 +1,4 @@
-"""The folder of one node: its id, its record, its lock; on a real disk, and on one that crashes."""
+"""A node's data_dir (id, voter record and lock), on a real disk and on a simulated disk that crashes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def on_virtual_disk(path: Path) -> Callable[[], Disk]:
 
 @pytest.fixture(params=[on_folder, on_virtual_disk])
 def reopened(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[], Disk]:
-    """Give the same disk again and again, as the next process has it."""
+    """Provide a function that reopens the same disk, as a restarted process would."""
     make: Callable[[Path], Callable[[], Disk]] = request.param
     return make(tmp_path)
 
@@ -76,7 +76,7 @@ def test_a_damaged_record_is_an_error_and_no_empty_one(reopened: Callable[[], Di
 
 
 class Failing(VirtualDisk):
-    """A disk that is full, or read-only, as long as a test wants it."""
+    """A disk that a test can make full or read-only."""
 
     def __init__(self) -> None:
         super().__init__(random.Random(1))

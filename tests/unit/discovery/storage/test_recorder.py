@@ -1,4 +1,4 @@
-"""Records are written in order, beside the loop, and what waits for one waits for that one."""
+"""Voter records are written in order, off the event loop, and each message waits for its own record."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def word(number: int) -> Send:
 
 
 class SlowDisk(VirtualDisk):
-    """A disk whose syncs wait for a test to let them go on."""
+    """A disk whose syncs block until the test releases them."""
 
     def __init__(self) -> None:
         super().__init__(random.Random(1))
@@ -38,7 +38,7 @@ class SlowDisk(VirtualDisk):
 
 
 class Bench:
-    """A recorder, and what it let go of together with what was on the disk then."""
+    """A recorder with a log of the released messages and of the disk's content at each release."""
 
     def __init__(self) -> None:
         self.disk = SlowDisk()
@@ -126,7 +126,7 @@ async def test_what_was_asked_for_while_a_write_failed_goes_with_it() -> None:
     bench.recorder.write(Record(1), [word(1)])
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    bench.recorder.write(Record(2), [word(2)])  # its vote would stand on the one that fails
+    bench.recorder.write(Record(2), [word(2)])  # depends on the record whose write fails
     bench.disk.may_sync.set()
     await bench.done()
     assert bench.written == []

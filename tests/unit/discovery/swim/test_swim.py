@@ -30,7 +30,7 @@ def claim(name: str, status: Status = Status.ALIVE, incarnation: int = 1, refuta
 
 
 class Bench:
-    """One core, driven by hand: time moves from deadline to deadline."""
+    """Drives one `Swim` instance, advancing time from deadline to deadline."""
 
     def __init__(self, *names: str, profile: Profile = LOCAL) -> None:
         self.now = START
@@ -51,7 +51,7 @@ class Bench:
         return effects
 
     def run_to(self, kind: type[Message], limit: float = 30.0) -> tuple[SendUdp, Message]:
-        """Go on until a datagram with such a message leaves; return it."""
+        """Advance until a datagram with this kind of message is sent, and return the datagram."""
         end = self.now + limit
         while (now := self.swim.next_deadline()) <= end:
             self.now = max(self.now, now)
@@ -130,7 +130,7 @@ def test_silence_asks_helpers_and_tcp_then_suspects_then_declares_dead() -> None
     effects = bench.run(began + LOCAL.probe_interval)
     suspect = claim(target, Status.SUSPECT, by="me")
     assert changes(effects) == [suspect]
-    # The suspect is told at once, both ways; the nack says that the link here is well.
+    # The suspect is notified at once over UDP and TCP. The nack shows that the local network works.
     assert {type(tell) for tell in said(effects, Gossip) if tell.claims == (suspect,)} == {Send, SendUdp}
     assert bench.swim.health.score == 0
     assert bench.swim.probes_failed == 1
@@ -154,7 +154,7 @@ def test_a_helper_pings_and_passes_on_ack_or_nack() -> None:
     [ping] = said(bench.hear("asker", PingRequest(40, "x", 7, "x:1")), Ping)
     assert isinstance(ping, SendUdp)
     assert isinstance(ping.message, Ping)
-    # For the run that the asker knows, whatever is known here.
+    # The ping is for the incarnation in the request, even if the helper knows another one.
     assert (ping.address, ping.recipient, ping.message.target) == ("x:1", ("x", 7), "x")
     [nack] = said(bench.run(bench.now + LOCAL.probe_timeout), Nack)
     assert (nack.address, nack.message) == ("asker:1", Nack(40))
@@ -213,7 +213,7 @@ def test_a_failed_probe_of_a_suspect_counts_as_one_more_accuser() -> None:
 def test_a_suspect_is_cleared_by_its_own_word_only() -> None:
     bench = Bench("a", "b")
     bench.hear("a", Gossip(), claim("b", Status.SUSPECT, by="a"))
-    # Its ack alone is no refutation, but it tells it that it is suspected.
+    # An ack alone is not a refutation, but the suspect is told about the suspicion.
     [ack] = said(bench.hear("b", Ping(7, "me")), Ack)
     assert ack.claims[0] == claim("b", Status.SUSPECT, by="a")
     assert bench.status("b") is Status.SUSPECT
@@ -242,11 +242,11 @@ def test_its_own_death_is_refuted_as_suspicion_is_and_changes_nothing_else() -> 
     assert bench.hear("a", Gossip(), death) == []
     assert bench.swim.me == replace(ME, refutation=1)
     assert bench.swim.refutations == 1
-    # What it believes of others it goes on believing: views decide who is a member.
+    # The node keeps its claims about other nodes: views decide membership.
     assert bench.status("b") is Status.DEAD
     assert bench.hear("a", Gossip(), death) == []
     assert bench.swim.refutations == 1
-    # At the others its word takes the place of its death.
+    # On other nodes, the refutation replaces the claim of death.
     assert bench.swim.me.supersedes(death)
 
 
@@ -277,7 +277,7 @@ def test_the_dead_who_speak_are_shown_their_death_and_live_by_their_own_word_onl
     effects = bench.hear("b", Ping(7, "me"))
     assert effects == [Send("b:1", Exchange(False), bench.swim.claims())]
     assert bench.status("b") is Status.DEAD
-    # Its answer to an answer is not answered again.
+    # A reply to an exchange gets no reply.
     assert bench.hear("b", Exchange(False)) == []
     assert changes(bench.hear("a", Gossip(), claim("b"))) == []
     refuted = claim("b", refutation=1)
@@ -298,7 +298,7 @@ def test_an_earlier_run_that_speaks_is_shown_the_later_one_if_that_is_gone() -> 
     bench = Bench("b")
     early, late = Claim("a", "a:1", 1), Claim("a", "copy:1", 5)
     bench.hear(late, Gossip())
-    # Both may live, or the word was under way while its process went on as a later run.
+    # Both incarnations may be alive, or the message was in flight when its sender changed incarnation.
     assert bench.hear(early, Ping(7, "me")) == []
     gone = replace(late, status=Status.DEAD)
     bench.hear("b", Gossip(), gone)
@@ -312,7 +312,7 @@ def test_what_an_earlier_run_says_is_ignored() -> None:
     late = claim("a", incarnation=5)
     bench.hear(late, Gossip())
     before = bench.swim.claims()
-    # Whatever it is: it is not answered, nothing of it is believed, and nobody refutes it.
+    # No such message is answered, applied or refuted.
     about_me = replace(ME, status=Status.SUSPECT, accuser="a")
     for message in (Ping(7, "me"), PingRequest(7, "b", 1, "b:1"), Exchange(True), Gossip()):
         for by_tcp in (False, True):
@@ -339,7 +339,7 @@ def test_two_sides_that_buried_each_other_revive_each_other() -> None:
     other = Swim(claim("b"), LOCAL, random.Random(2), START)
     death = replace(ME, status=Status.DEAD)
     other.receive(Envelope(claim("d"), Gossip(), (death,)), START, by_tcp=False)
-    # The one dials the address of somebody who has died, as it does now and then.
+    # One node redials the address of a dead member, as it does periodically.
     words: list[tuple[Claim, Send]] = [(one.swim.me, Send("b:1", Exchange(True), one.swim.claims()))]
     for _ in range(10):
         for speaker, word in words[:1]:
@@ -348,7 +348,7 @@ def test_two_sides_that_buried_each_other_revive_each_other() -> None:
             words += [(hearer.me, answer) for answer in said(answers, Exchange) if isinstance(answer, Send)]
         del words[:1]
     assert words == [], "they would answer each other for ever"
-    # A refutation is gossiped, and reaches the other with the next word of any kind.
+    # The refutation is piggybacked on the next message of any kind.
     one.hear(other.me, Gossip())
     other.receive(Envelope(one.swim.me, Gossip()), START, by_tcp=False)
     assert one.status("b") is Status.ALIVE
@@ -425,7 +425,7 @@ def test_who_answers_over_tcp_only_is_probed_so_with_one_warning_until_datagrams
     effects: list[Effect] = []
 
     def next_probe() -> list[SendUdp | Send]:
-        """Go on to the next probe; return its pings."""
+        """Advance to the next probe and return its pings."""
         effects.clear()
         while not said(effects, Ping):
             bench.now = bench.swim.next_deadline()
@@ -509,7 +509,7 @@ def test_a_newer_run_replaces_an_older_one_at_once() -> None:
     bench.swim.refused("a:1", bench.now)
     newer = Claim("a", "elsewhere:2", 2)
     assert changes(bench.hear(newer, Gossip())) == [newer]
-    # What the older one still said is not heard.
+    # Late messages from the older incarnation are ignored.
     assert bench.hear("a", Ping(7, "me"), claim("b"), replace(ME, status=Status.DEAD)) == []
     assert bench.swim.alive() == [newer]
 

@@ -1,4 +1,4 @@
-"""Who may knock: rations, and who gives way."""
+"""Admission control: rate limits and the eviction of pending connections."""
 
 from __future__ import annotations
 

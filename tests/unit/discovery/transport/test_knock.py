@@ -1,4 +1,4 @@
-"""Knocks: told from messages, and remembered for a while only."""
+"""Knocks are distinguished from messages, and only recent tokens are remembered."""
 
 import pytest
 

@@ -36,7 +36,7 @@ LIMIT = 10.0
 
 
 class End:
-    """The links of one node, a listening socket for them, and what they told."""
+    """One node's `Links`, with a listening socket and a log of the callbacks."""
 
     def __init__(self, name: str, trust: Trust) -> None:
         self.name = name
@@ -68,7 +68,7 @@ class End:
         return Claim(self.name, self.address, 1)
 
     def understands(self, link: Link, data: bytes) -> bool:
-        """Take the frame for a word of the node whose name and address stand in it."""
+        """Treat the frame as a message from the node whose name and address it contains."""
         name, address = data.decode().split()[:2]
         self.links.name(link, Claim(name, address, 1))
         return True
@@ -101,7 +101,7 @@ class End:
                 await self._changed.wait()
 
     def deafen(self) -> None:
-        """Take no more connections, though the kernel does."""
+        """Stop accepting connections; the kernel still queues them."""
         if self.listener.fileno() != -1:
             self.port.close()
 
@@ -127,14 +127,14 @@ async def ends(*trusts: Trust) -> AsyncIterator[list[End]]:
 
 @contextlib.asynccontextmanager
 async def raw(end: End) -> AsyncIterator[socket.socket]:
-    """A connection to an end that has said what it is for, and nothing else."""
+    """Open a connection that sends the preamble and nothing else."""
     with await connected(end.address) as connection:
         await asyncio.get_running_loop().sock_sendall(connection, preamble(MEMBERSHIP))
         yield connection
 
 
 async def closed(connection: socket.socket) -> bytes:
-    """Return what came until the other end closed."""
+    """Read until the peer closes, and return the data."""
     loop, data = asyncio.get_running_loop(), b""
     async with asyncio.timeout(LIMIT):
         with contextlib.suppress(ConnectionError):
@@ -197,7 +197,7 @@ async def test_each_end_is_told_how_a_link_ended(is_encrypted: bool) -> None:
         await b.until(lambda: len(b.frames) == 1)
         b.by_link[0].close()
         await b.until(lambda: b.lost == [(b.by_link[0], Ending.CLOSED_HERE)])
-        # That end was never heard of here: it is no evidence of anybody.
+        # The peer never identified itself, so the close is not evidence about any member.
         await a.until(lambda: [ending for _, ending in a.strangers] == [Ending.FINISHED])
         a.say(b)
         await b.until(lambda: len(b.frames) == 2)
@@ -414,7 +414,7 @@ async def test_nodes_of_one_limited_credential_have_so_many_links(
         await a.until(lambda: a.lost == [(a.by_link[0], Ending.CLOSED_HERE)])
 
 
-# ---- strangers, in words --------------------------------------------------------------------------
+# ---- reasons for refused handshakes ---------------------------------------------------------------
 
 
 def objections(end: End) -> list[str]:
@@ -503,7 +503,7 @@ async def test_a_handshake_that_was_begun_before_its_key_was_dropped_comes_too_l
     async with ends(watching) as [a], raw(a) as connection:
         await a.until(lambda: len(a.tasks) == 1)
         [link] = a.links._links
-        await a.tasks.copy().pop()  # it has chosen what to believe
+        await a.tasks.copy().pop()  # the TLS context is chosen by now
         write_private(path, Secret((new,)).render())
         assert watching.refresh()
         a.links.recheck()

@@ -1,4 +1,4 @@
-"""The port: whose connections are handed on, and that none is left open."""
+"""The listening port: which connections are dispatched, and that no socket leaks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LIMIT = 5.0
 
 
 class Entrance:
-    """A port on the loopback, and what it handed on."""
+    """A `Port` on loopback, with a log of the dispatched connections."""
 
     def __init__(self, listener: socket.socket, admission: Admission | None) -> None:
         self.listener = listener
@@ -47,7 +47,7 @@ class Entrance:
 
 @pytest.fixture
 def admission() -> Admission | None:
-    """What the port is told; a test may say otherwise."""
+    """The port's admission limits; a test may override them."""
     return None
 
 
@@ -149,7 +149,7 @@ async def test_more_than_its_ration_is_closed_unread(entrance: Entrance) -> None
 
 @pytest.mark.parametrize("admission", [Admission(pending=4)])
 async def test_members_get_in_while_a_stranger_floods(entrance: Entrance, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All come from the loopback here; whether one counts as a stranger is said for it."""
+    """All connections come from loopback, so the test patches which of them count as near."""
     is_near = [False] * 10 + [True]
     monkeypatch.setattr(Port, "_is_near", lambda *_: is_near.pop(0) if is_near else False)  # pyright: ignore
     with contextlib.ExitStack() as stack:

@@ -5,7 +5,7 @@ from ringcast.discovery.transport.replay_window import WINDOW_SIZE, Window
 
 
 def accept(window: Window, number: int) -> bool:
-    """What a receiver does with an authentic datagram."""
+    """Check and mark a number, as a receiver does for an authentic datagram."""
     is_new = window.is_new(number)
     if is_new:
         window.mark(number)

@@ -108,7 +108,7 @@ def test_keys_change_step_by_step_and_no_number_is_used_twice() -> None:
     assert captured[1][1:5] == NEW[0]
     assert receiver.open(captured[1], *ME) == b"2"
     receiver.use([NEW])  # drop
-    sender.use([OLD])  # somebody who has not heard of it
+    sender.use([OLD])  # a sender that missed the rotation
     captured.append(sender.seal(b"3", *ME))
     assert receiver.open(captured[2], *ME) is Unopened.FOREIGN_KEY
     assert receiver.open(captured[0], *ME) is Unopened.FOREIGN_KEY
@@ -141,10 +141,10 @@ def test_at_the_bound_the_longest_silent_gives_way_and_can_never_be_replayed(mon
     assert hear(3, 1) == b"hello"  # so that 4 is now the longest silent
     assert hear(6) == b"hello"
     assert len(receiver) == 3
-    # The start that gave way, and every start before it, is refused for ever.
+    # The evicted start and all earlier starts are rejected permanently.
     assert [hear(4, which) for which in range(3)] == [Unopened.REPLAYED] * 3
     assert [hear(number) for number in (1, 2)] == [Unopened.REPLAYED] * 2
-    # Those that have their windows still, and later starts, are heard; also an earlier one with a window.
+    # Later starts are accepted, and so is any start that still has a window.
     assert [hear(3, 2), hear(5, 1), hear(7), hear(8)] == [b"hello"] * 4
     assert [hear(number, which) for number in (3, 6) for which in range(3)] == [Unopened.REPLAYED] * 6
     assert len(receiver) == 3
