@@ -54,7 +54,7 @@ def host_and_port(text: str) -> tuple[str, int | None]:
         host = host[:-1]
     is_port = port.isascii() and port.isdigit() and int(port) < 65536 if colon else True
     if not (_HOST.fullmatch(host) and is_port):
-        why = ": it names a user, and takes none" if "@" in text else ""
+        why = ": a user name is not allowed" if "@" in text else ""
         raise ValueError(f"{shown_address(text)!r} is not of the form 'host:port'{why}")
     if len(text.encode("utf-8", "surrogatepass")) > ADDRESS_BYTES_MAX:
         raise ValueError(f"{shown_address(text)!r} is longer than {ADDRESS_BYTES_MAX} bytes")

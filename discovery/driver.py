@@ -58,14 +58,14 @@ from .transport.links import Links
 from .transport.listener import Port
 from .transport.seal import Seal, Unopened
 from .transport.sockets import Bound
-from .transport.stranger_log import Strangers
+from .transport.stranger_log import StrangerLog
 
 __all__ = ["Driver"]
 
-_GOODBYE_LIMIT = 1.0
+_LEAVE_TIMEOUT = 1.0
 """Timeout in seconds for each of two shutdown steps: sending the leave messages, and closing the links."""
 
-_BEGINNING = 0.05
+_SOURCE_START_SHARE = 0.05
 """Largest fraction of the discovery window that starting the sources may use up."""
 
 _WATCH_EVERY = 0.02
@@ -113,14 +113,14 @@ class Driver:
         self._callbacks = callbacks
         self._is_loopback = is_loopback
         self._codec = Codec(trust.cluster)
-        self._last_said: tuple[object, object, object] = (None, None, None)
+        self._last_encoded: tuple[object, object, object] = (None, None, None)
         self._last_packed = b""
         self._log = get_logger("ringcast.discovery").bind(node=me.id, cluster=trust.cluster)
         self._counts: Counter[str] = Counter()
         self._knocks = Knocks()
         self._tasks: dict[asyncio.Task[None], None] = {}  # an ordered set, in order of creation
         self._sources = Sources(sources, self._spawn, self._log, self._on_found, self._on_gone)
-        self._strangers = Strangers(trust, self._sources.named, self._counts, self._log, callbacks.on_refusal)
+        self._strangers = StrangerLog(trust, self._sources.named, self._counts, self._log, callbacks.on_refusal)
         self._found_early: list[str] = []
         self._participant: Participant | None = None
         self._last_view: View | None = None
@@ -135,7 +135,7 @@ class Driver:
         self._patience = Patience(2 * profile.discovery_window + profile.lease)
         self._dial_at = 0.0
         self._next_watch: asyncio.TimerHandle | None = None
-        self._stands_back = False
+        self._is_leaving_for_expiry = False
         """Whether this node is marked as leaving only because its certificate expired."""
 
     async def open(self) -> None:
@@ -143,7 +143,7 @@ class Driver:
         began = boot_time()
         await self._sources.start(self._announcement)
         # The discovery window opens while the sources start, but a slow source may only use a small part of it.
-        now = max(began, boot_time() - _BEGINNING * self._profile.discovery_window)
+        now = max(began, boot_time() - _SOURCE_START_SHARE * self._profile.discovery_window)
         setup = self._setup
         self._participant = Participant(
             self._me,
@@ -175,10 +175,10 @@ class Driver:
             self._take_snapshot()
             self._participant = None
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_GOODBYE_LIMIT):
+                async with asyncio.timeout(_LEAVE_TIMEOUT):
                     await self._links.flush()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_GOODBYE_LIMIT):
+            async with asyncio.timeout(_LEAVE_TIMEOUT):
                 await self._links.close()
         self._port.close()
         if self._datagrams is not None:
@@ -212,7 +212,7 @@ class Driver:
         if self._participant is None:
             self._me = change(self._me)
         else:
-            self._do(lambda one, now: one.change(change(one.me), now))
+            self._do(lambda participant, now: participant.change(change(participant.me), now))
 
     @property
     def shares(self) -> Mapping[str, Share]:
@@ -233,7 +233,7 @@ class Driver:
 
     def dissolve(self, why: str) -> None:
         """Abandon the current lineage, even if it can still decide views."""
-        self._do(lambda one, now: one.dissolve(why, now))
+        self._do(lambda participant, now: participant.dissolve(why, now))
 
     def _do(self, work: Callable[[Participant, float], list[Effect]]) -> None:
         """Call `work` with the participant and the current time, then perform the returned effects."""
@@ -276,11 +276,11 @@ class Driver:
                 self._log.warning("this node does not serve yet, or no longer", waits_for=awaited)
         if now >= self._dial_at:
             self._dial_at = now + self._profile.lease
-            self._keep_in_touch()
-            self._heed_end()
+            self._open_watches()
+            self._check_certificate()
         self._set_timer()
 
-    def _heed_end(self) -> None:
+    def _check_certificate(self) -> None:
         """Mark this node as leaving while its certificate is expired.
 
         Peers close their connections to such a node, so they must not depend on it. A leaving node has no vote and gets
@@ -289,14 +289,14 @@ class Driver:
         assert self._participant is not None
         me, view = self._participant.me, self._participant.view
         if self._trust.has_ended and not me.leaving and view is not None and len(view.members) > 1:
-            self._stands_back = True
+            self._is_leaving_for_expiry = True
             self.change(lambda member: replace(member, leaving=True))
-        elif self._stands_back and not self._trust.has_ended:
-            self._stands_back = False
+        elif self._is_leaving_for_expiry and not self._trust.has_ended:
+            self._is_leaving_for_expiry = False
             self.change(lambda member: replace(member, leaving=False))
             self.dissolve("the certificate of this node was renewed after its end")
 
-    def _keep_in_touch(self) -> None:
+    def _open_watches(self) -> None:
         """Keep an outgoing watch connection to each member whose death this node may have to prove."""
         assert self._participant is not None
         unwatched = [member.address for member in self._participant.watched if not self._is_watching(member)]
@@ -309,7 +309,7 @@ class Driver:
     def _watch_next(self) -> None:
         self._next_watch = None
         if self._participant is not None:
-            self._keep_in_touch()
+            self._open_watches()
 
     def _is_watching(self, member: Member) -> bool:
         link = self._links.watching(member.address)
@@ -360,7 +360,7 @@ class Driver:
         if isinstance(envelope.message, Refused):
             self._strangers.refused(link, envelope.message)
             return False
-        if not self._is_vouched_for(link, envelope):
+        if not self._is_authentic(link, envelope):
             return False
         now = boot_time()
         before = link.speaker
@@ -377,7 +377,7 @@ class Driver:
         self._set_timer()
         return True
 
-    def _is_vouched_for(self, link: Link, envelope: Envelope) -> bool:
+    def _is_authentic(self, link: Link, envelope: Envelope) -> bool:
         """Return whether the link's peer is authenticated as the envelope's sender, with the sender's pinned key."""
         assert self._participant is not None
         identity, sender = link.identity, envelope.sender
@@ -407,7 +407,7 @@ class Driver:
 
     def _on_refused(self, address: str) -> None:
         self._counts["dials_refused"] += 1
-        self._do(lambda one, now: one.refused(address, now))
+        self._do(lambda participant, now: participant.refused(address, now))
 
     def _on_lost(self, link: Link, ending: Ending) -> None:
         # A closed connection is evidence about an incarnation only if that incarnation identified itself on it.
@@ -417,9 +417,9 @@ class Driver:
         other = self._links.watching(link.dialled) if link.is_watch and link.dialled is not None else None
         if link.is_watch and (other is None or other.speaker != speaker):
             by_peer = ending in (Ending.FINISHED, Ending.RESET)
-            self._do(lambda one, now: one.ended(speaker, now, by_peer=by_peer))
+            self._do(lambda participant, now: participant.ended(speaker, now, by_peer=by_peer))
         if ending is not Ending.CLOSED_HERE:
-            self._do(lambda one, now: one.disconnected(speaker, now))
+            self._do(lambda participant, now: participant.disconnected(speaker, now))
 
     def _on_written(self, then: Iterable[Send]) -> None:
         """Release the messages that waited for the voter record to reach the disk."""
@@ -427,24 +427,24 @@ class Driver:
             self._write_again.cancel()
             self._write_again = None
             self._log.warning("votes can be written again", data_dir=str(self._setup.archive))
-        self._do(lambda one, now: one.persisted(then, now))
+        self._do(lambda participant, now: participant.persisted(then, now))
 
     def _on_unwritten(self, written: Record | None, error: OSError) -> None:
         """Handle a failed write of the voter record: keep running, but cast no vote that a crash could lose."""
         self._counts["records_unwritten"] += 1
-        self._do(lambda one, now: one.unwritten(written, now))
+        self._do(lambda participant, now: participant.unwritten(written, now))
         if self._write_again is None:
             self._log.error(
-                "votes cannot be written, so none is cast: this node goes on, and who wants to join may have to wait; "
+                "votes cannot be written, so none is cast: this node goes on, but joining nodes may have to wait; "
                 "make room in its data_dir, or make it writable",
                 data_dir=str(self._setup.archive),
                 reason=str(error),
             )
         else:
             self._write_again.cancel()
-        self._write_again = asyncio.get_running_loop().call_later(_WRITE_AGAIN, self._catch_up)
+        self._write_again = asyncio.get_running_loop().call_later(_WRITE_AGAIN, self._retry_write)
 
-    def _catch_up(self) -> None:
+    def _retry_write(self) -> None:
         """Write the current voter record, even if no vote is requested."""
         if self._participant is not None and self._recorder is not None:
             self._recorder.write(self._participant.record, ())
@@ -467,7 +467,7 @@ class Driver:
                     self._links.send(address, self._packed(message, claims), via)
                 case InstallView(view):
                     # Connect now: a member's death cannot be proved without a connection that was open before.
-                    self._keep_in_touch()
+                    self._open_watches()
                     self._counts["views_installed"] += 1
                     self._log.info("view", number=view.number, members=[m.id for m in view.members])
                     self._port.members = frozenset(split_address(member.address)[0] for member in view.members)
@@ -500,13 +500,13 @@ class Driver:
                 case Warn(what, member, address):
                     self._log.warning(what, member=member, address=address)
                 case _:
-                    raise AssertionError(f"{effect} is for the cores only")
+                    raise AssertionError(f"{effect} must be handled inside the participant")
 
     @property
     def _data_dir_hint(self) -> str:
         archive = self._setup.archive
         if archive is None:
-            return "A node's id is made when it is made: do not copy a process that has one"
+            return "A node gets its id when it is created: do not clone a process that already has a node"
         return (
             f"Its data_dir {archive} was copied, with a machine's image or a backup, or is mounted twice. Each node "
             f"needs one of its own: start the copy with a new, empty data_dir, after the other one has ended"
@@ -516,8 +516,8 @@ class Driver:
         """Encode a message. The last result is cached for broadcasts, since a large view takes a millisecond."""
         assert self._participant is not None
         what = self._participant.sender, message, claims
-        if any(new is not old for new, old in zip(what, self._last_said, strict=True)):
-            self._last_said, self._last_packed = what, self._codec.encode(Envelope(*what))
+        if any(new is not old for new, old in zip(what, self._last_encoded, strict=True)):
+            self._last_encoded, self._last_packed = what, self._codec.encode(Envelope(*what))
         return self._last_packed
 
     # Sources and tasks

@@ -28,10 +28,10 @@ from typing import Any, Protocol, cast
 
 __all__ = ["Inherited", "leave_to_parent", "let_go", "tell_in_children"]
 
-_OPEN = "/dev/fd"
+_FD_DIRECTORY = "/dev/fd"
 """Directory that lists the open file descriptors, on Linux and macOS."""
 
-_MANY = 4096
+_SCANNED_FDS = 4096
 """Number of descriptors to scan on systems without ``/dev/fd``."""
 
 
@@ -57,12 +57,12 @@ def let_go(descriptors: Iterable[int]) -> None:
     Each descriptor is redirected to the null device so that its number stays taken. Otherwise the next opened file
     would get the number, and an object that still holds the number would write to that file or close it.
     """
-    nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    devnull = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for descriptor in descriptors:
         if descriptor >= 0:
             with contextlib.suppress(OSError):
-                os.dup2(nothing, descriptor, inheritable=False)
-    os.close(nothing)
+                os.dup2(devnull, descriptor, inheritable=False)
+    os.close(devnull)
 
 
 def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Collection[tuple[str, int]]) -> None:
@@ -87,7 +87,7 @@ def _sockets_between(port: int | None, peers: Collection[tuple[str, int]]) -> li
     All open descriptors are scanned, because a socket in mid-handshake has no owner to ask yet.
     """
     found: list[int] = []
-    for name in os.listdir(_OPEN) if os.path.isdir(_OPEN) else range(_MANY):
+    for name in os.listdir(_FD_DIRECTORY) if os.path.isdir(_FD_DIRECTORY) else range(_SCANNED_FDS):
         with contextlib.suppress(OSError):  # not a socket, or not connected
             one = socket.socket(fileno=int(name))
             try:

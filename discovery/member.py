@@ -87,7 +87,7 @@ class Member:
 
     @property
     def has_secret(self) -> bool:
-        """Whether the node is known to hold the cluster secret, rather than an issued and possibly limited credential."""
+        """Whether the node is known to hold the cluster secret, not just an issued, possibly limited credential."""
         return is_own_id(self.id)
 
     @property

@@ -204,7 +204,7 @@ class Membership:
             self._archive.claim()
             self._voter = self._archive.begin(self._record.incarnation)
             self._record = replace(self._record, incarnation=self._voter.incarnation)
-        self._thread = LoopThread(f"ringcast {self._record.id}", self._live, self._on_end)
+        self._thread = LoopThread(f"ringcast {self._record.id}", self._run, self._on_end)
         self._thread.start()
         try:
             # Shielded: cancelling this call must not cancel a future that the thread will settle.
@@ -336,7 +336,7 @@ class Membership:
             self._on_departed()
             self._ended.set_result(None)
 
-    async def _live(self, loop: asyncio.AbstractEventLoop) -> None:
+    async def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.set_exception_handler(self._on_loop_error)
         bound = bind(self._listen)
         try:

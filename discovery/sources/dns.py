@@ -74,8 +74,8 @@ class Dns:
                 if not is_warned:
                     is_warned = True
                     what = (
-                        "the name does not resolve, so it shows no node; it is looked up again and again. A Service of "
-                        "Kubernetes shows nodes that are not ready yet only with publishNotReadyAddresses: true"
+                        "the name does not resolve, so no nodes are found; the lookup will be retried. A Kubernetes "
+                        "Service lists nodes that are not ready yet only with publishNotReadyAddresses: true"
                     )
                     get_logger("ringcast.discovery").warning(what, name=self._name, reason=str(error))
             else:

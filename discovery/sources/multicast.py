@@ -97,7 +97,7 @@ class Zeroconf:
         self._is_loopback = True
         self._asking: dict[str, asyncio.Task[None]] = {}
         self._waiting: dict[str, str] = {}
-        self._shown: dict[str, str] = {}
+        self._reported: dict[str, str] = {}
         self._has_waiting = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._changing = asyncio.Lock()
@@ -131,7 +131,7 @@ class Zeroconf:
             return
         self._found, self._gone = found, gone
         self._is_loopback = announcement.is_loopback
-        self._start(self._show_in_turn())
+        self._start(self._report_addresses())
         await self.announce(announcement)
 
     def _where(self, announcement: Announcement) -> list[str]:
@@ -209,7 +209,7 @@ class Zeroconf:
         elif tag_in(name) in self._tags and name != self._own.name and name not in self._asking:
             info = AsyncServiceInfo(SERVICE_TYPE, name)
             if info.load_from_cache(zeroconf):
-                self._hear(name, info)
+                self._enqueue(name, info)
                 return
             if len(self._asking) >= _ASKING_MAX:
                 # Cancel the oldest query: real nodes answer immediately.
@@ -223,12 +223,12 @@ class Zeroconf:
         # Request a multicast reply: nodes on one machine share a port, so a unicast reply may reach the wrong node.
         try:
             if await info.async_request(zeroconf, _ASK_LIMIT_MS, question_type=DNSQuestionType.QM):
-                self._hear(name, info)
+                self._enqueue(name, info)
         finally:
             if self._asking.get(name) is asyncio.current_task():
                 del self._asking[name]
 
-    def _hear(self, name: str, info: ServiceInfo) -> None:
+    def _enqueue(self, name: str, info: ServiceInfo) -> None:
         address = address_in(info)
         # A remote announcement must not make a node connect to services on its own loopback interface.
         if address is None or ip_address(split_address(address)[0]).is_loopback is not self._is_loopback:
@@ -238,7 +238,7 @@ class Zeroconf:
         self._waiting[name] = address
         self._has_waiting.set()
 
-    async def _show_in_turn(self) -> None:
+    async def _report_addresses(self) -> None:
         loop, due = asyncio.get_running_loop(), float("-inf")
         while True:
             while not self._waiting:
@@ -246,20 +246,20 @@ class Zeroconf:
                 await self._has_waiting.wait()
             name = next(iter(self._waiting))
             address = self._waiting.pop(name)
-            if self._shown.get(name) == address:
+            if self._reported.get(name) == address:
                 continue
             self._withdraw(name)
-            if len(self._shown) >= _SHOWN_MAX:
-                self._withdraw(next(iter(self._shown)))
-            self._shown[name] = address
+            if len(self._reported) >= _SHOWN_MAX:
+                self._withdraw(next(iter(self._reported)))
+            self._reported[name] = address
             self._found(address)
             due = max(due, loop.time() - _BURST * _PAUSE) + _PAUSE
             await asyncio.sleep(max(0.0, due - loop.time()))
 
     def _withdraw(self, name: str) -> None:
         self._waiting.pop(name, None)
-        address = self._shown.pop(name, None)
-        if address is not None and address not in self._shown.values():
+        address = self._reported.pop(name, None)
+        if address is not None and address not in self._reported.values():
             self._gone(address)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -288,5 +288,5 @@ async def _literal(host: str) -> IPv4Address | IPv6Address:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, family=socket.AF_INET)
     except UnicodeError as error:
-        raise OSError(f"{host!r} is no name that can be resolved") from error
+        raise OSError(f"{host!r} is not a valid host name") from error
     return ip_address(found[0][4][0])

@@ -11,7 +11,7 @@ from .source import Announcement, Source
 
 __all__ = ["Sources"]
 
-_LIMIT = 5.0
+_TIMEOUT = 5.0
 """Timeout in seconds for a source's `start`, `announce` and `stop`."""
 
 
@@ -61,7 +61,7 @@ class Sources:
         """Stop all started sources, which withdraws their announcements."""
         for source in self._started:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_LIMIT):
+                async with asyncio.timeout(_TIMEOUT):
                     await source.stop()
 
     async def _start(self, source: Source, announcement: Announcement) -> None:
@@ -77,7 +77,7 @@ class Sources:
                 self._on_gone(address)
 
         try:
-            async with asyncio.timeout(_LIMIT):
+            async with asyncio.timeout(_TIMEOUT):
                 await source.start(announcement, found, gone)
         except (OSError, TimeoutError) as error:
             self._log.warning("discovery does not work", source=repr(source), reason=repr(error))
@@ -86,9 +86,9 @@ class Sources:
 
     async def _announce(self, source: Source, announcement: Announcement) -> None:
         try:
-            async with asyncio.timeout(_LIMIT):
+            async with asyncio.timeout(_TIMEOUT):
                 await source.announce(announcement)
         except (OSError, TimeoutError) as error:
             self._log.warning(
-                "discovery does not follow the change of the secret", source=repr(source), reason=repr(error)
+                "discovery could not be updated after the secret changed", source=repr(source), reason=repr(error)
             )

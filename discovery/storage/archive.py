@@ -103,7 +103,7 @@ class Archive:
         """
         try:
             if self._has_failed:
-                self._recognize()
+                self._verify_owner()
             replace_file(self._disk, _VOTER, encode_record(record))
         except OSError:
             self._has_failed = True
@@ -112,7 +112,7 @@ class Archive:
             raise
         self._has_failed = False
 
-    def _recognize(self) -> None:
+    def _verify_owner(self) -> None:
         """Check after a failed write that the directory still belongs to this node, and restore a missing id file.
 
         Raises:
@@ -128,6 +128,6 @@ class Archive:
 
     def _unwritable(self, error: OSError) -> ConfigError:
         return ConfigError(
-            f"data_dir {self._disk} cannot be written ({error.strerror or error}), and a node that cannot note that it "
-            f"has started must not speak: make room there, or make it writable, and start the node again"
+            f"data_dir {self._disk} cannot be written ({error.strerror or error}), and a node must record its start "
+            f"before it contacts others: make room there, or make it writable, and start the node again"
         )

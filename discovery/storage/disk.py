@@ -85,10 +85,10 @@ class Disk(Protocol):
 
 def replace_file(disk: Disk, path: str, data: bytes) -> None:
     """Replace the file's content atomically. The new content is durable when this returns."""
-    beside = f"{path}.new"
-    disk.write(beside, data)
-    disk.sync(beside)
-    disk.rename(beside, path)
+    temporary = f"{path}.new"
+    disk.write(temporary, data)
+    disk.sync(temporary)
+    disk.rename(temporary, path)
     disk.sync_folder()
 
 

@@ -64,14 +64,14 @@ class GossipQueue:
         """
         taken: list[Claim] = []
         # Fewest transmissions first, then newest first: `_order` decreases with each push.
-        for told, order, claim in sorted(self._waiting.values(), key=lambda entry: entry[:2]):
+        for transmissions, order, claim in sorted(self._waiting.values(), key=lambda entry: entry[:2]):
             size = wire_bytes(claim)
             if size > budget_bytes:
                 continue
             budget_bytes -= size
             taken.append(claim)
-            if told + 1 >= limit:
+            if transmissions + 1 >= limit:
                 del self._waiting[claim.id]
             else:
-                self._waiting[claim.id] = (told + 1, order, claim)
+                self._waiting[claim.id] = (transmissions + 1, order, claim)
         return tuple(taken)

@@ -131,10 +131,10 @@ class Swim:
         peer = self._peers[sender.id]
         if self.knows_later(sender):
             # The sender is an outdated incarnation, so its claims are ignored.
-            return effects + self._answer_the_past(envelope, peer.claim)
+            return effects + self._on_outdated_sender(envelope, peer.claim)
         peer.refusals = 0
         if peer.claim.status.is_final:
-            return effects + self._hear_from_the_dead(envelope, now)
+            return effects + self._on_dead_sender(envelope, now)
         effects += self._learn_all(envelope.claims, now)
         match envelope.message:
             case Ping(seq, target):
@@ -204,7 +204,7 @@ class Swim:
         """Do all that is due at `now`."""
         if self._has_left:
             return []
-        self._forgive_own_sleep(now)
+        self._compensate_for_pause(now)
         effects: list[Effect] = []
         effects += self._advance_probe(now)
         # After the probe, which may have confirmed a suspicion and shortened it by that.
@@ -239,7 +239,7 @@ class Swim:
             return self._next_probe_at
         return self._probe.ends_at if self._probe.asked_others else self._probe.asks_others_at
 
-    def _forgive_own_sleep(self, now: float) -> None:
+    def _compensate_for_pause(self, now: float) -> None:
         # Probe deadlines are the most regular ones, so their lateness measures how long this node was paused.
         late = now - self._probe_deadline()
         if late <= self._profile.probe_timeout:
@@ -262,7 +262,7 @@ class Swim:
 
     def _learn(self, claim: Claim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
-            return self._answer_for_myself(claim, now)
+            return self._on_claim_about_self(claim, now)
         peer = self._peers.get(claim.id)
         if peer is None:
             peer = self._peers[claim.id] = _Peer(claim, now)
@@ -286,7 +286,7 @@ class Swim:
         self._queue.push(claim)
         return [Changed(claim, was)]
 
-    def _answer_for_myself(self, claim: Claim, now: float) -> list[Effect]:
+    def _on_claim_about_self(self, claim: Claim, now: float) -> list[Effect]:
         if claim.incarnation > self.me.incarnation:
             # Peers will ignore this node until it switches to a still later incarnation.
             return [Changed(claim, None)]
@@ -298,7 +298,7 @@ class Swim:
         self._queue.push(self.me)
         return []
 
-    def _hear_from_the_dead(self, envelope: Envelope, now: float) -> list[Effect]:
+    def _on_dead_sender(self, envelope: Envelope, now: float) -> list[Effect]:
         """Handle a message from a member that was declared dead, which indicates a healed partition.
 
         The reply carries all local claims, so the sender learns of its supposed death and refutes it. The sender may
@@ -312,7 +312,7 @@ class Swim:
             effects.append(Send(envelope.sender.address, Exchange(False), self.claims()))
         return effects
 
-    def _answer_the_past(self, envelope: Envelope, latest: Claim) -> list[Effect]:
+    def _on_outdated_sender(self, envelope: Envelope, latest: Claim) -> list[Effect]:
         """Tell an outdated incarnation about the later one that supersedes it, if the later one is dead or has left.
 
         Usually the message was just delayed. But the later incarnation may have been another process with a copy of the

@@ -131,27 +131,27 @@ class Pending(Generic[T]):
         """Return the number of pending connections."""
         return len(self._of)
 
-    def __contains__(self, one: T) -> bool:
+    def __contains__(self, connection: T) -> bool:
         """Return whether the connection is pending."""
-        return one in self._of
+        return connection in self._of
 
     def all(self) -> tuple[T, ...]:
         """Return the pending connections, oldest first."""
         return tuple(self._of)
 
-    def add(self, one: T, origin: str, *, is_near: bool) -> T | None:
+    def add(self, connection: T, origin: str, *, is_near: bool) -> T | None:
         """Add a connection. Return the connection evicted to make room, if any, for the caller to close."""
-        crowded = self._crowded(origin, is_near)
-        if crowded is not None:
-            self.discard(crowded)
-        self._of[one] = (origin, is_near)
+        evicted = self._choose_eviction(origin, is_near)
+        if evicted is not None:
+            self.discard(evicted)
+        self._of[connection] = (origin, is_near)
         self._each[origin] += 1
         self._far += not is_near
-        return crowded
+        return evicted
 
-    def discard(self, one: T) -> None:
+    def discard(self, connection: T) -> None:
         """Remove a connection if it is present."""
-        found = self._of.pop(one, None)
+        found = self._of.pop(connection, None)
         if found is not None:
             origin, is_near = found
             self._far -= not is_near
@@ -159,13 +159,13 @@ class Pending(Generic[T]):
             if not self._each[origin]:
                 del self._each[origin]
 
-    def _crowded(self, origin: str, is_near: bool) -> T | None:
+    def _choose_eviction(self, origin: str, is_near: bool) -> T | None:
         """Choose a connection to evict if a limit is reached: the oldest of the origin, of non-members, or of all."""
         if not is_near:
             if self._each[origin] >= self._limits.pending_each:
-                return next(one for one, of in self._of.items() if of == (origin, False))
+                return next(connection for connection, of in self._of.items() if of == (origin, False))
             if self._far >= max(self._limits.pending // 2, 1):
-                return next(one for one, (_, near) in self._of.items() if not near)
+                return next(connection for connection, (_, near) in self._of.items() if not near)
         if len(self._of) < self._limits.pending:
             return None
-        return next((one for one, (_, near) in self._of.items() if not near), next(iter(self._of)))
+        return next((connection for connection, (_, near) in self._of.items() if not near), next(iter(self._of)))

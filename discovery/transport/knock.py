@@ -19,7 +19,7 @@ _KEPT = 64
 
 def knock(token: bytes) -> bytes:
     """Return the plaintext of a knock. `token` is `TOKEN_BYTES` random bytes."""
-    assert len(token) == TOKEN_BYTES, "others are no tokens"
+    assert len(token) == TOKEN_BYTES, "a token has TOKEN_BYTES bytes"
     return _MARK + token
 
 

@@ -32,7 +32,7 @@ from ...security.trust import Trust, explained
 from ...security.tunnel import Tunnel
 from .frames import Frames, framed
 from .preamble import preamble
-from .sockets import connected, fail_fast, stay
+from .sockets import connected, fail_fast, tolerate_outages
 
 __all__ = ["FRAME_BYTES_MAX", "Ending", "Link", "LinkOwner"]
 
@@ -42,13 +42,13 @@ FRAME_BYTES_MAX = 4 << 20
 FIRST_FRAME_BYTES_MAX = 64 << 10
 """Maximum size of the first frame from an unauthenticated peer, that is, without TLS."""
 
-PROVING_LIMIT = 3.0
+HANDSHAKE_TIMEOUT = 3.0
 """Seconds within which a new link must be established."""
 
-FRAME_LIMIT = 10.0
+FRAME_TIMEOUT = 10.0
 """Seconds that a frame may take from its first byte to its last."""
 
-CLOSE_LIMIT = 1.0
+CLOSE_TIMEOUT = 1.0
 """Seconds that a closing link may take to flush its write buffer."""
 
 WAITING_MAX = 64
@@ -68,7 +68,7 @@ class Ending(enum.Enum):
 
     FINISHED = "the other end closed it"
     RESET = "the other end, or its kernel, reset it"
-    SILENT = "nothing was taken or acknowledged any more"
+    SILENT = "the other end stopped reading or answering"
     REFUSED = "the TLS of one end refused what the other sent"
     CLOSED_HERE = "this node closed it"
 
@@ -131,11 +131,11 @@ class Link(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._waiting: list[bytes] = []
         self._frames = Frames(FIRST_FRAME_BYTES_MAX)
-        self._is_amid = False
+        self._is_mid_frame = False
         self._ending: Ending | None = None
         self._has_ended = False
         self._timer: asyncio.TimerHandle | None = None
-        self._set_timer(PROVING_LIMIT)
+        self._set_timer(HANDSHAKE_TIMEOUT)
 
     @property
     def is_connected(self) -> bool:
@@ -161,9 +161,9 @@ class Link(asyncio.Protocol):
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         self._work = self._owner.spawn(work)
-        self._work.add_done_callback(self._on_worked)
+        self._work.add_done_callback(self._on_setup_done)
 
-    def _on_worked(self, work: asyncio.Task[None]) -> None:
+    def _on_setup_done(self, work: asyncio.Task[None]) -> None:
         # A task cancelled before its first step does not even run its `finally` blocks. The link, not the task,
         # therefore owns the socket until a transport takes it over.
         if not self._is_attached:
@@ -187,7 +187,7 @@ class Link(asyncio.Protocol):
         outside: asyncio.Protocol = self
         if context is not None:
             outside = Tunnel(context, self, is_server=not self.dialled, prologue=opening)
-        (stay if self.is_watch else fail_fast)(self._socket)
+        (tolerate_outages if self.is_watch else fail_fast)(self._socket)
         self._is_attached = True
         loop = asyncio.get_running_loop()
         self._raw, _ = await loop.connect_accepted_socket(lambda: outside, self._socket)
@@ -232,23 +232,23 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass each complete frame to the owner."""
         self._frames.add(data)
-        was_amid = self._is_amid
+        was_mid_frame = self._is_mid_frame
         try:
             while self._ending is None and (frame := self._frames.take()) is not None:
-                was_amid = False
+                was_mid_frame = False
                 if not self._owner.on_frame(self, frame):
                     self.close()
         except ValueError:
-            self._break_off()
+            self._on_bad_framing()
         if self._ending is not None or (self.speaker is None and not self.dialled):
             return
-        self._is_amid = len(self._frames) > 0
-        if not self._is_amid:
+        self._is_mid_frame = len(self._frames) > 0
+        if not self._is_mid_frame:
             self._set_timer(None)
-        elif not was_amid:
-            self._set_timer(FRAME_LIMIT)
+        elif not was_mid_frame:
+            self._set_timer(FRAME_TIMEOUT)
 
-    def understood(self, speaker: tuple[str, int], peer: str) -> str:
+    def identify(self, speaker: tuple[str, int], peer: str) -> str:
         """Record the sender of a valid message, and return the peer's address.
 
         The first advertised address is kept, so that one peer cannot take over the traffic to many addresses.
@@ -258,7 +258,7 @@ class Link(asyncio.Protocol):
         self._frames.limit = FRAME_BYTES_MAX
         return self.peer
 
-    def _break_off(self) -> None:
+    def _on_bad_framing(self) -> None:
         """Close the link after invalid framing, and report a TLS mismatch if that is the cause."""
         assert self._transport is not None
         if self._frames.starts_with(_TLS_ALERT):
@@ -278,7 +278,7 @@ class Link(asyncio.Protocol):
                 self._abort()
             else:
                 self._transport.close()
-                self._set_timer(CLOSE_LIMIT)
+                self._set_timer(CLOSE_TIMEOUT)
 
     def cut(self, ending: Ending = Ending.CLOSED_HERE) -> None:
         """Close the link immediately, discarding unsent data."""

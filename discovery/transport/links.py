@@ -137,7 +137,7 @@ class Links:
     def name(self, link: Link, sender: Claim) -> None:
         """Associate the link with the sender of a message, and enforce the per-peer link limits."""
         is_first = link.speaker is None
-        peer = link.understood(sender.identity, sender.address)
+        peer = link.identify(sender.identity, sender.address)
         if not link.is_watch:
             self._by_address.setdefault(peer, link)
         if is_first:

@@ -30,7 +30,7 @@ _ACCEPT_PAUSE = 0.1
 @dataclass(slots=True)
 class _Caller:
     until: asyncio.TimerHandle
-    said: bytes = b""
+    received: bytes = b""
 
 
 class Port:
@@ -53,7 +53,7 @@ class Port:
         self._on_connection = on_connection
         self._admission = admission if admission is not None else Admission()
         self._rates = Rates(self._admission)
-        self._places: Pending[socket.socket] = Pending(self._admission)
+        self._slots: Pending[socket.socket] = Pending(self._admission)
         self._pending: dict[socket.socket, _Caller] = {}
         self._pause: asyncio.TimerHandle | None = None
         self.members: frozenset[str] = frozenset()
@@ -94,12 +94,12 @@ class Port:
             self.turned_away += 1
             connection.close()
             return
-        crowded = self._places.add(connection, origin, is_near=is_near)
-        if crowded is not None:
-            self._refuse(crowded)
+        evicted = self._slots.add(connection, origin, is_near=is_near)
+        if evicted is not None:
+            self._refuse(evicted)
         connection.setblocking(False)
         self._pending[connection] = _Caller(loop.call_later(self._admission.timeout, self._refuse, connection))
-        loop.add_reader(connection, self._listen_to, connection)
+        loop.add_reader(connection, self._read_preamble, connection)
 
     def _is_near(self, connection: socket.socket, host: str) -> bool:
         """Return whether the host is this machine or a member's."""
@@ -111,19 +111,19 @@ class Port:
             return False
         return host == own
 
-    def _listen_to(self, connection: socket.socket) -> None:
+    def _read_preamble(self, connection: socket.socket) -> None:
         caller = self._pending[connection]
         try:
             # Read only the preamble: the following bytes belong to the channel's handler.
-            said = connection.recv(PREAMBLE_BYTES - len(caller.said))
+            received = connection.recv(PREAMBLE_BYTES - len(caller.received))
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
-            said = b""
-        caller.said += said
-        if said and len(caller.said) < PREAMBLE_BYTES:
+            received = b""
+        caller.received += received
+        if received and len(caller.received) < PREAMBLE_BYTES:
             return
-        channel = channel_of(caller.said)
+        channel = channel_of(caller.received)
         if channel is None:
             self._refuse(connection)
         else:
@@ -136,6 +136,6 @@ class Port:
         connection.close()
 
     def _release(self, connection: socket.socket) -> None:
-        self._places.discard(connection)
+        self._slots.discard(connection)
         self._pending.pop(connection).until.cancel()
         asyncio.get_running_loop().remove_reader(connection)

@@ -135,7 +135,9 @@ class Seal:
             raise OverflowError("this node has sent 2^64 datagrams; it must be started anew to send more")
         self._counter = counter + 1
         header = _HEADER.pack(VERSION, self._sealing_id, self._start, counter)
-        return header + self._sealing.encrypt(_NONCE.pack(counter), data, _bound(header, member_id, incarnation))
+        return header + self._sealing.encrypt(
+            _NONCE.pack(counter), data, _associated_data(header, member_id, incarnation)
+        )
 
     def open(self, data: bytes, member_id: str, incarnation: int) -> bytes | Unopened:
         """Return the plaintext of a datagram for this recipient, or the reason for rejecting it. Never raises."""
@@ -153,18 +155,20 @@ class Seal:
         if key is None:
             key = _derived(material, start)
         try:
-            opened = key.decrypt(_NONCE.pack(counter), data[_HEADER.size :], _bound(header, member_id, incarnation))
+            opened = key.decrypt(
+                _NONCE.pack(counter), data[_HEADER.size :], _associated_data(header, member_id, incarnation)
+            )
         except InvalidTag:
             return Unopened.UNSEALED
         # The datagram is authentic, so state may now be kept for its sender.
         if sender is None:
-            sender = self._senders[start] = self._room()
+            sender = self._senders[start] = self._new_sender()
         sender.keys[key_id] = key
         sender.window.mark(counter)
         self._senders.move_to_end(start)
         return opened
 
-    def _room(self) -> _Sender:
+    def _new_sender(self) -> _Sender:
         """Create the state for a new sender, evicting the least recently active sender if the table is full."""
         if len(self._senders) >= STARTS_MAX:
             start, _ = self._senders.popitem(last=False)
@@ -186,6 +190,6 @@ def _derived(key: bytes, start: bytes) -> AESGCM:
     return AESGCM(HKDF(algorithm=SHA256(), length=_KEY_BYTES, salt=start, info=b"ringcast datagram").derive(key))
 
 
-def _bound(header: bytes, member_id: str, incarnation: int) -> bytes:
+def _associated_data(header: bytes, member_id: str, incarnation: int) -> bytes:
     """Return the associated data for GCM. It is unambiguous because only the last part varies in length."""
     return header + _INCARNATION.pack(incarnation) + member_id.encode()

@@ -13,7 +13,16 @@ from ringcast.values import dataclass
 
 from ..address import ListenOn, is_wildcard, join_address, split_address
 
-__all__ = ["UNREAD_SECONDS", "Bound", "advertised_address", "bind", "connected", "fail_fast", "outlast", "stay"]
+__all__ = [
+    "UNREAD_SECONDS",
+    "Bound",
+    "advertised_address",
+    "bind",
+    "connected",
+    "fail_fast",
+    "outlast",
+    "tolerate_outages",
+]
 
 _BACKLOG = 1024
 """Listen backlog. When a whole cluster starts, all nodes connect at once, and none should be dropped."""
@@ -36,10 +45,10 @@ UNREAD_SECONDS = 90.0
 This is longer than a node's event loop may be blocked, `NodeConfig(stuck_after=60)`.
 """
 
-_PATIENCE_MS = 24 * 3600 * 1000
+_WATCH_TIMEOUT_MS = 24 * 3600 * 1000
 """Milliseconds that a watch connection survives without an acknowledgement."""
 
-_QUESTION_SECONDS = 2
+_WATCH_KEEPALIVE_SECONDS = 2
 """Keepalive interval of a watch connection. A machine that is back without the process answers with a reset."""
 
 
@@ -204,9 +213,9 @@ def outlast(connection: socket.socket, seconds: float = UNREAD_SECONDS) -> None:
     _set_limits(connection, int(seconds * 1000), _IDLE_SECONDS, 1)
 
 
-def stay(connection: socket.socket) -> None:
+def tolerate_outages(connection: socket.socket) -> None:
     """Configure a watch socket to survive long outages, and to notice a reset as soon as the peer is reachable."""
-    _set_limits(connection, _PATIENCE_MS, _QUESTION_SECONDS, _QUESTION_SECONDS)
+    _set_limits(connection, _WATCH_TIMEOUT_MS, _WATCH_KEEPALIVE_SECONDS, _WATCH_KEEPALIVE_SECONDS)
 
 
 def _set_limits(connection: socket.socket, unacknowledged_ms: int, idle: int, interval: int) -> None:

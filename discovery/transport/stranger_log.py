@@ -13,13 +13,13 @@ from ..messages.codec import PROTOCOL
 from ..messages.membership import Refused
 from .link import Ending, Link
 
-__all__ = ["Strangers"]
+__all__ = ["StrangerLog"]
 
-_TOLD_MAX = 100
+_LOGGED_MAX = 100
 """Maximum number of peers that are logged, so that unknown peers cannot flood the log."""
 
 
-class Strangers:
+class StrangerLog:
     """Counts and logs the peers that this node cannot join, or that cannot join this node."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Strangers:
         self._counts = counts
         self._log = log
         self._on_refusal = on_refusal
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
 
     def ended(self, link: Link, ending: Ending) -> None:
         """Report a connection that ended before its first valid message."""
@@ -54,15 +54,15 @@ class Strangers:
             self._counts["handshakes_unfinished"] += 1
             if address in self._named and ending is not Ending.CLOSED_HERE:
                 # Only a warning: the peer may be a node that is shutting down.
-                self._tell_once(str(address), "no node answers there", address=address, reason=ending.value)
+                self._log_once(str(address), "no node answers there", address=address, reason=ending.value)
             return
         self._counts["handshakes_refused"] += 1
         if address is None:
-            self._tell_once(link.host, "a connection was refused", host=link.host, reason=str(link.objection))
+            self._log_once(link.host, "a connection was refused", host=link.host, reason=str(link.objection))
             return
         self._refuse(
             address,
-            f"this node {self._trust.node_id} and whoever is at {address} do not know each other: {link.objection}. "
+            f"this node {self._trust.node_id} and the peer at {address} do not know each other: {link.objection}. "
             f"This node signs with key {self._trust.signing} of its secret and accepts "
             f"{', '.join(self._trust.accepted)}. Give both the same secret, or do not name that address",
         )
@@ -80,7 +80,7 @@ class Strangers:
     def excluded(self, why: str, member: str, address: str) -> None:
         """Report that a member of this node's own cluster does not let this node join."""
         what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}"
-        self._tell_once(f"excluded by {address}", what)
+        self._log_once(f"excluded by {address}", what)
         self._on_refusal(ConfigError(what))
 
     def impostor(self, sender: str, shown_by: str) -> None:
@@ -91,11 +91,11 @@ class Strangers:
 
     def _refuse(self, address: str, reason: str) -> None:
         """Log that the peer cannot be joined, and call `on_refusal` if its address was configured explicitly."""
-        self._tell_once(address, "no member of this cluster", address=address, reason=reason)
+        self._log_once(address, "no member of this cluster", address=address, reason=reason)
         if address in self._named:
             self._on_refusal(HandshakeRefused(reason))
 
-    def _tell_once(self, whom: str, what: str, **values: object) -> None:
-        if whom not in self._told and len(self._told) < _TOLD_MAX:
-            self._told.add(whom)
+    def _log_once(self, key: str, what: str, **values: object) -> None:
+        if key not in self._logged and len(self._logged) < _LOGGED_MAX:
+            self._logged.add(key)
             self._log.warning(what, **values)

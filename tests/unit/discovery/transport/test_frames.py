@@ -28,7 +28,7 @@ def test_a_frame_longer_than_the_limit_is_an_error_before_its_first_byte() -> No
     frames = Frames(10)
     frames.add(framed(bytes(10)) + (11).to_bytes(HEAD_BYTES, "big"))
     assert frames.take() == bytes(10)
-    with pytest.raises(ValueError, match="11 bytes, where 10 are the most"):
+    with pytest.raises(ValueError, match="11 bytes, but the limit is 10"):
         frames.take()
 
 

@@ -284,7 +284,7 @@ async def test_last_words_leave_before_the_links_end(is_encrypted: bool) -> None
 
 
 async def test_who_takes_no_last_words_is_cut_off(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_module, "CLOSE_LIMIT", 0.05)
+    monkeypatch.setattr(link_module, "CLOSE_TIMEOUT", 0.05)
     monkeypatch.setattr(link_module, "UNSENT_BYTES_MAX", 1 << 30)
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
         a.say(b)
@@ -306,14 +306,14 @@ async def test_who_takes_no_last_words_is_cut_off(is_encrypted: bool, monkeypatc
 
 
 async def test_who_proves_nothing_in_time_is_closed(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_module, "PROVING_LIMIT", 0.05)
+    monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 0.05)
     async with ends(trust_of("a", is_encrypted=is_encrypted)) as [a], raw(a) as connection:
         assert await closed(connection) == b""
         await a.until(lambda: [ending for _, ending in a.strangers] == [Ending.SILENT])
 
 
 async def test_a_dial_that_is_not_answered_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_module, "PROVING_LIMIT", 0.05)
+    monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 0.05)
     async with ends(trust_of("a"), trust_of("b")) as [a, b]:
         b.deafen()
         a.say(b)
@@ -322,7 +322,7 @@ async def test_a_dial_that_is_not_answered_is_given_up(monkeypatch: pytest.Monke
 
 
 async def test_half_a_frame_is_not_waited_for(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_module, "FRAME_LIMIT", 0.05)
+    monkeypatch.setattr(link_module, "FRAME_TIMEOUT", 0.05)
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
         a.say(b)
         await b.until(lambda: len(b.frames) == 1)
