@@ -88,7 +88,7 @@ RULES = (
     _rule("runtime/routing/incoming.py", "mailbox"),
     _rule("runtime/flow/in_flight.py", "mailbox"),
     _rule("runtime/transport/connection.py", "write", r"^(write|_has_room|send_parts|go_on|_begin)$"),
-    _rule("runtime/transport/connection.py", "unpack", r"^(_batch|_take_in)$", r"feed|unpack|look_through"),
+    _rule("runtime/transport/connection.py", "unpack", r"^(_batch|_take_in)$", r"feed|unpack|check_msgpack"),
     _rule("runtime/transport/connection.py", "read"),
     _rule("runtime/transport/large_messages.py", "write", r"^cut$"),
     _rule("runtime/transport/large_messages.py", "read"),

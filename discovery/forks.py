@@ -26,7 +26,7 @@ import weakref
 from collections.abc import Collection, Iterable
 from typing import Any, Protocol, cast
 
-__all__ = ["Inherited", "leave_to_parent", "let_go", "tell_in_children"]
+__all__ = ["Inherited", "close_inherited", "leave_to_parent", "notify_after_fork"]
 
 _FD_DIRECTORY = "/dev/fd"
 """Directory that lists the open file descriptors, on Linux and macOS."""
@@ -46,12 +46,12 @@ class Inherited(Protocol):
 _known: weakref.WeakSet[Inherited] = weakref.WeakSet()
 
 
-def tell_in_children(one: Inherited) -> None:
+def notify_after_fork(one: Inherited) -> None:
     """Call the object's `forked` method in every child forked from now on. Only a weak reference is kept."""
     _known.add(one)
 
 
-def let_go(descriptors: Iterable[int]) -> None:
+def close_inherited(descriptors: Iterable[int]) -> None:
     """Close inherited descriptors in this process only.
 
     Each descriptor is redirected to the null device so that its number stays taken. Otherwise the next opened file
@@ -73,7 +73,7 @@ def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Co
         port: The node's listening port; all sockets on it belong to the node. None for a client.
         peers: Remote addresses of the outgoing connections.
     """
-    let_go(_sockets_between(port, peers))
+    close_inherited(_sockets_between(port, peers))
     if threading.current_thread() is threading.main_thread():
         signal.set_wakeup_fd(-1)  # otherwise the child's signals would be delivered to the parent's loop
     if isinstance(loop, asyncio.SelectorEventLoop) and hasattr(select, "epoll"):  # a kqueue is not inherited

@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 import msgpack
 
-__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "look_through"]
+__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack"]
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -53,7 +53,7 @@ LEVELS: Final = next(levels for levels in range(2000, 0, -1) if _passes(b"\x91" 
 """Maximum nesting depth of lists and dicts that msgpack can decode."""
 
 
-def look_through(data: bytes | memoryview, depth: int = LEVELS) -> int:
+def check_msgpack(data: bytes | memoryview, depth: int = LEVELS) -> int:
     """Check that msgpack data is complete and not nested too deeply, without decoding it.
 
     Args:

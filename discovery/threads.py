@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from .forks import let_go
+from .forks import close_inherited
 
 __all__ = ["LoopThread", "TickThread"]
 
@@ -62,7 +62,7 @@ class LoopThread:
             return
         inside: Any = self.loop
         selector = inside._selector
-        let_go([*selector.get_map(), inside._csock.fileno(), selector.fileno()])
+        close_inherited([*selector.get_map(), inside._csock.fileno(), selector.fileno()])
 
     def join(self) -> None:
         """Wait for the thread, which ends soon after it has called `on_end`."""

@@ -39,7 +39,7 @@ __all__ = ["SERVICE_TYPE", "Zeroconf", "address_in", "tag_in"]
 SERVICE_TYPE = "_ringcast._tcp.local."
 _ASK_LIMIT_MS = 3000
 
-_SHOWN_MAX = 256
+_REPORTED_MAX = 256
 """Maximum number of announced addresses kept for dialling. One address that answers is enough to join."""
 
 _ASKING_MAX = 32
@@ -233,7 +233,7 @@ class Zeroconf:
         # A remote announcement must not make a node connect to services on its own loopback interface.
         if address is None or ip_address(split_address(address)[0]).is_loopback is not self._is_loopback:
             return
-        if len(self._waiting) >= _SHOWN_MAX:
+        if len(self._waiting) >= _REPORTED_MAX:
             del self._waiting[next(iter(self._waiting))]
         self._waiting[name] = address
         self._has_waiting.set()
@@ -249,7 +249,7 @@ class Zeroconf:
             if self._reported.get(name) == address:
                 continue
             self._withdraw(name)
-            if len(self._reported) >= _SHOWN_MAX:
+            if len(self._reported) >= _REPORTED_MAX:
                 self._withdraw(next(iter(self._reported)))
             self._reported[name] = address
             self._found(address)

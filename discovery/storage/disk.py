@@ -14,7 +14,7 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from ..forks import tell_in_children
+from ..forks import notify_after_fork
 
 __all__ = ["Disk", "Folder", "replace_file"]
 
@@ -100,7 +100,7 @@ class Folder:
         self._path = Path(path)
         self._path.mkdir(parents=True, exist_ok=True)
         self._lock: int | None = None
-        tell_in_children(self)
+        notify_after_fork(self)
 
     def forked(self) -> None:
         """Close the inherited lock file in a forked child, so that the lock does not outlive the parent."""

@@ -4,7 +4,7 @@ Writes stall both when the peer is unreachable and when its process is too busy 
 busy peer's machine still acknowledges data and answers window probes. ``TCP_USER_TIMEOUT`` treats both cases alike, so
 it must be long enough for a busy process. This module detects an unreachable peer sooner.
 
-It needs Linux's ``TCP_INFO``. On other systems `Liveness` never reports a peer as gone.
+It needs Linux's ``TCP_INFO``. On other systems `AckMonitor` never reports a peer as gone.
 
 References:
     tcp(7); ``struct tcp_info`` in linux/tcp.h.
@@ -15,7 +15,7 @@ from __future__ import annotations
 import socket
 import struct
 
-__all__ = ["GONE_AFTER", "Pulse", "pulse_of"]
+__all__ = ["GONE_AFTER", "AckMonitor", "tcp_info_of"]
 
 GONE_AFTER = 5.0
 """Seconds without an acknowledgement after which the peer counts as unreachable."""
@@ -29,7 +29,7 @@ One is not enough, because the peer's kernel answers at most two probes per seco
 _RETRANSMITS, _PROBES, _LAST_ACK = 2, 3, struct.Struct("=56xI")
 
 
-class Pulse:
+class AckMonitor:
     """Tracks for how long one connection's peer has not acknowledged anything."""
 
     __slots__ = ("_since",)
@@ -54,8 +54,8 @@ class Pulse:
         return now - self._since >= GONE_AFTER and silent_ms >= GONE_AFTER * 1000
 
 
-def pulse_of(connection: socket.socket) -> bytes:
-    """Return the connection's ``struct tcp_info`` for `Liveness.is_gone`, or empty bytes if unavailable."""
+def tcp_info_of(connection: socket.socket) -> bytes:
+    """Return the connection's ``struct tcp_info`` for `AckMonitor.is_gone`, or empty bytes if unavailable."""
     if not hasattr(socket, "TCP_INFO"):
         return b""
     try:

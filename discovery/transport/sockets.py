@@ -20,7 +20,7 @@ __all__ = [
     "bind",
     "connected",
     "fail_fast",
-    "outlast",
+    "tolerate_busy_peer",
     "tolerate_outages",
 ]
 
@@ -205,10 +205,10 @@ def fail_fast(connection: socket.socket) -> None:
     _set_limits(connection, _UNACKNOWLEDGED_MS_MAX, _IDLE_SECONDS, 1)
 
 
-def outlast(connection: socket.socket, seconds: float = UNREAD_SECONDS) -> None:
+def tolerate_busy_peer(connection: socket.socket, seconds: float = UNREAD_SECONDS) -> None:
     """Configure a socket to stay open while a busy peer reads nothing for up to `seconds`.
 
-    The kernel applies the same timeout to unreachable peers, so use `Liveness` to detect them sooner.
+    The kernel applies the same timeout to unreachable peers, so use `AckMonitor` to detect them sooner.
     """
     _set_limits(connection, int(seconds * 1000), _IDLE_SECONDS, 1)
 

@@ -22,7 +22,7 @@ from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused,
 from ...actors.actor import Actor
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
-from ...discovery.forks import leave_to_parent, tell_in_children
+from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
 from ...discovery.sources.multicast import Zeroconf
@@ -138,7 +138,7 @@ class Client:
         router.routes.peers = self._uplink
         self._state = "new"
         self._process = os.getpid()
-        tell_in_children(self)
+        notify_after_fork(self)
 
     async def start(self) -> None:
         """Connect; return when a node is there.

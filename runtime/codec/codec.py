@@ -42,7 +42,7 @@ from ringcast.errors import CodecError
 
 from ...actors.actor import imported_types
 from ...actors.naming import find_class, import_class, travels_by_value, wire_name
-from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, look_through
+from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from . import extensions, pickles
 from .bounds import Bounds
 from .buffers import BUFFER_CODES, put_together_buffer, put_together_bytes, take_apart_buffer
@@ -375,9 +375,9 @@ class Codec:
         """
         bounds = self._bounds
         if bounds.levels < LEVELS:
-            look_through(data, max(bounds.levels - self._decode_depth, 0))
+            check_msgpack(data, max(bounds.levels - self._decode_depth, 0))
         elif len(data) > SMALL and claims_much(data):
-            look_through(data)
+            check_msgpack(data)
         limit = bounds.decoded_bytes
         if limit is None or self._decode_depth or len(data) * EXPANSION <= limit:
             return

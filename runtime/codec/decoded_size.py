@@ -79,7 +79,7 @@ def weigh(data: bytes, limit: int) -> int:
     """Return how many bytes of memory the values in `data` take when they are decoded, at most.
 
     Args:
-        data: Packed values that `look_through` has let pass.
+        data: Packed values that `check_msgpack` has let pass.
         limit: Bytes; more is not counted any further.
 
     Raises:

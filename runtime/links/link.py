@@ -19,7 +19,7 @@ from ringcast.logger import get_logger
 from ...actors.messages import Message
 from ...actors.naming import NAME_MAX
 from ...actors.ref import is_spawned, unknown_messages
-from ...discovery.msgpack_check import SHORT, SMALL, look_through
+from ...discovery.msgpack_check import SHORT, SMALL, check_msgpack
 from ...security.identity import Identity
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
 from ..activation.envelope import Envelope
@@ -427,7 +427,7 @@ class Link(Outbound):
         try:
             frame = self.codec.unpack_parts(head, buffers)
         except CodecError as error:
-            look_through(head)
+            check_msgpack(head)
             frame = self.codec.unpacker(len(head) + 1)
             frame.feed(head)
             frame = frame.unpack()

@@ -25,7 +25,7 @@ from ringcast.errors import CodecError, NotAllowed
 
 from ...actors.messages import HandlerOptions, Message
 from ...actors.ref import display, unknown_messages
-from ...discovery.msgpack_check import look_through
+from ...discovery.msgpack_check import check_msgpack
 from ...security.identity import CLIENT, Identity
 from ..activation.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_to_wire
@@ -107,7 +107,7 @@ class Seals:
 
     def _identity(self, packed: bytes) -> Identity:
         try:
-            look_through(packed, depth=2)
+            check_msgpack(packed, depth=2)
             parts: Any = cast("Any", msgpack).unpackb(packed)
         except ValueError as error:
             raise CodecError(f"a node has sent a call for a client whom it does not name: {error}") from None

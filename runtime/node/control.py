@@ -36,7 +36,7 @@ from ringcast.version import __version__
 
 from ...actors.ref import SPAWNED, display
 from ...discovery.address import join_address, split_address
-from ...discovery.msgpack_check import look_through
+from ...discovery.msgpack_check import check_msgpack
 from ...discovery.partitions.ring import Key
 from ...discovery.transport.knock import TOKEN_BYTES
 from ...security.channels import CONTROL
@@ -87,7 +87,7 @@ def opened(body: bytes) -> dict[str, Any]:
     Raises:
         ValueError: If it is none; msgpack's own errors are of this kind.
     """
-    look_through(body, depth=MAX_DEPTH)
+    check_msgpack(body, depth=MAX_DEPTH)
     message = cast("object", msgpack.unpackb(body))  # pyright: ignore[reportUnknownMemberType]
     if not isinstance(message, dict):
         raise ValueError("it is no map")

@@ -25,7 +25,7 @@ from ...actors.props import Props
 from ...actors.ref import require_ref
 from ...actors.supervision import PERMANENT, Restart
 from ...discovery.address import split_address
-from ...discovery.forks import leave_to_parent, tell_in_children
+from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, Member, View, ViewChanged
 from ...discovery.sources.source import Source
@@ -156,7 +156,7 @@ class Node:
         self._router = Router.__new__(Router)  # one for good: refs are bound to it
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         self._put_together()
-        tell_in_children(self)
+        notify_after_fork(self)
 
     @property
     def id(self) -> str:

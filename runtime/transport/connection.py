@@ -22,7 +22,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
-from ...discovery.msgpack_check import SMALL, look_through
+from ...discovery.msgpack_check import SMALL, check_msgpack
 from ...security.identity import Identity
 from ...security.trust import explained
 from ...security.tunnel import Tunnel
@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
                 link.receive(frames)
                 return
             if claims_much(batch):
-                look_through(batch)
+                check_msgpack(batch)
             unpacker = self.unpacker
             assert unpacker is not None
         self._take_in(batch, size, link, unpacker)

@@ -53,7 +53,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
-from ...discovery.msgpack_check import look_through
+from ...discovery.msgpack_check import check_msgpack
 
 PROTOCOL: Final = (1, 1)
 """Lowest and highest protocol version that this code speaks."""
@@ -115,7 +115,7 @@ def hello_of(batch: memoryview | bytes) -> dict[str, Any]:
         ValueError: If the bytes are malformed.
         CodecError: If the value is not a dict.
     """
-    look_through(batch, depth=4)
+    check_msgpack(batch, depth=4)
     hello: Any = cast(Any, msgpack).unpackb(batch, strict_map_key=True)
     if not isinstance(hello, dict):
         raise CodecError("it sent no hello")

@@ -7,8 +7,8 @@ import socket
 from time import monotonic
 from typing import Protocol
 
-from ...discovery.transport.keepalive import GONE_AFTER, Pulse, pulse_of
-from ...discovery.transport.sockets import outlast
+from ...discovery.transport.keepalive import GONE_AFTER, AckMonitor, tcp_info_of
+from ...discovery.transport.sockets import tolerate_busy_peer
 from .receiver import Receiver
 
 GRACE = 0.25
@@ -39,7 +39,7 @@ class Liveness:
         """Allow the peer to pause for `stall_timeout` seconds in the middle of a frame."""
         self._stall_timeout = stall_timeout
         self._last_read = 0.0
-        self._pulse = Pulse()
+        self._pulse = AckMonitor()
         self._stall_timer: asyncio.TimerHandle | None = None
         self._probe_timer: asyncio.TimerHandle | None = None
 
@@ -72,15 +72,15 @@ class Liveness:
         if connection.transport is None or connection.link is None:
             return
         sock = connection.transport.get_extra_info("socket")
-        if sock is not None and pulse_of(sock):  # without TCP statistics, only a short timeout detects a dead peer
-            outlast(sock, connection.link.busy_seconds)
+        if sock is not None and tcp_info_of(sock):  # without TCP statistics, only a short timeout detects a dead peer
+            tolerate_busy_peer(sock, connection.link.busy_seconds)
             self._probe_later(connection, sock)
 
     def _probe_later(self, connection: Monitored, sock: socket.socket) -> None:
         self._probe_timer = asyncio.get_running_loop().call_later(PROBE_EVERY, self._probe, connection, sock)
 
     def _probe(self, connection: Monitored, sock: socket.socket) -> None:
-        if self._pulse.is_gone(pulse_of(sock), monotonic()):
+        if self._pulse.is_gone(tcp_info_of(sock), monotonic()):
             connection.abort(f"its machine has not answered for {GONE_AFTER:.3g} s: it is down or unreachable")
         else:
             self._probe_later(connection, sock)

@@ -17,7 +17,7 @@ from msgpack import UnpackException  # pyright: ignore[reportMissingTypeStubs]
 from ringcast import Actor, CodecError, HandshakeRefused, Node, NodeConfig
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.codec import Codec as MembershipCodec
-from ringcast.discovery.msgpack_check import look_through
+from ringcast.discovery.msgpack_check import check_msgpack
 from ringcast.discovery.transport.frames import Frames
 from ringcast.discovery.transport.knock import token_in
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of
@@ -129,7 +129,7 @@ def client_value(data: bytes) -> None:
     """A value, from a client: what it takes is bounded by what it weighs."""
     _unpacked(_codec(True), data)
     with contextlib.suppress(ValueError):
-        look_through(data)
+        check_msgpack(data)
         weigh(data, 1 << 20)
 
 

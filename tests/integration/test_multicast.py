@@ -112,9 +112,9 @@ async def test_of_a_flood_a_bounded_number_is_remembered(monkeypatch: pytest.Mon
             say(udp, (announcement(label(n), "127.0.0.1", n) for n in numbers))
             await one.until(lambda: f"127.0.0.1:{numbers[-1]}" in one.found)  # noqa: B023
         assert len(one.found) > 500
-        assert len(one.found) - len(one.gone) <= multicast._SHOWN_MAX
+        assert len(one.found) - len(one.gone) <= multicast._REPORTED_MAX
         assert one.gone == one.found[: len(one.gone)]
-        assert len(one.source._waiting) <= multicast._SHOWN_MAX
+        assert len(one.source._waiting) <= multicast._REPORTED_MAX
 
 
 async def test_a_flood_cannot_raise_the_pace() -> None:

@@ -19,7 +19,7 @@ import pytest
 
 from ringcast import Actor, NodeConfig
 from ringcast.actors.naming import find_class, wire_name
-from ringcast.discovery.msgpack_check import EXPANSION, LEVELS, SMALL, look_through
+from ringcast.discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from ringcast.errors import CallError, CodecError
 from ringcast.runtime.codec.bounds import Bounds
 from ringcast.runtime.codec.codec import MEMBERS, Codec
@@ -182,11 +182,11 @@ def test_extensions_in_extensions_do_not_copy_a_message_over_and_over() -> None:
 )
 def test_bytes_are_looked_through(data: bytes, depth: int, says: int | str) -> None:
     if isinstance(says, int):
-        assert look_through(data, depth) == says
-        assert look_through(memoryview(data), depth) == says
+        assert check_msgpack(data, depth) == says
+        assert check_msgpack(memoryview(data), depth) == says
     else:
         with pytest.raises(ValueError, match=says):
-            look_through(data, depth)
+            check_msgpack(data, depth)
 
 
 def test_a_clients_depth_is_limited_at_each_level() -> None:

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from ringcast.discovery.transport import keepalive as pulse
+from ringcast.discovery.transport import keepalive
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport import liveness
 from tests.unit.runtime.places import Place, eventually
@@ -47,7 +47,7 @@ async def test_a_peer_that_reads_nothing_for_a_while_gets_its_answers_then(here:
 
 
 async def test_a_peer_whose_machine_is_gone_is_not_waited_for(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pulse, "GONE_AFTER", 1.0)
+    monkeypatch.setattr(keepalive, "GONE_AFTER", 1.0)
     monkeypatch.setattr(liveness, "PROBE_EVERY", 0.1)
     async with rogue(here.node) as peer:
         peer.define()
