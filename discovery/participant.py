@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 
 from .agreement.agreement import Agreement
-from .agreement.duplicate_id import Namesake
-from .agreement.id_conflicts import Contests
+from .agreement.duplicate_id import DuplicateId
+from .agreement.id_conflicts import IdConflicts
 from .agreement.joining import Founding
 from .agreement.quorum import voters_of
 from .agreement.waiting_reason import Outlook
@@ -77,10 +77,10 @@ class Participant:
         self._handoff = Handoff(shares_of, profile, rng)
         self._contacts = Contacts(me.address, profile, rng)
         self._who = me.identity
-        self._namesake = Namesake(profile)
+        self._duplicate = DuplicateId(profile)
         self._runs = {me.incarnation}
         self._has_ended = False
-        self._contests = Contests(profile)
+        self._conflicts = IdConflicts(profile)
         self._warned: set[str] = set()
         self._keys_refused = 0
 
@@ -114,7 +114,7 @@ class Participant:
         view = self.view
         if view is None or all(voter.identity != self._who for voter in voters_of(view)):
             return []
-        return [member for member in view.members if member.id != self._who[0]]
+        return [member for member in view.members if member.id != self.me.id]
 
     # Messages
 
@@ -133,20 +133,20 @@ class Participant:
         if dialled is not None:
             self._contacts.answered(dialled, self._is_own(sender))
         if sender.id == self.me.id and not self._is_own(sender):
-            return self._digest(self._meet_namesake(message, sender, now), now) if by_tcp else []
-        if not by_tcp and self._contests.is_refused(sender.identity, now):
+            return self._digest(self._on_duplicate(message, sender, now), now) if by_tcp else []
+        if not by_tcp and self._conflicts.is_refused(sender.identity, now):
             return []
-        self._contests.heard(sender.identity, now)
+        self._conflicts.heard(sender.identity, now)
         if sender.id == self.me.id:
             # A seed address points to this node. The reply lets the connecting side detect that.
             is_own = by_tcp and message == Exchange(True)
             return [Send(sender.address, Exchange(False))] if is_own else []
         if isinstance(message, Exchange):
-            self._look_for_namesakes(envelope.claims, now)
+            self._look_for_duplicates(envelope.claims, now)
         self._agreement.evidence.heard(sender.identity, now)
         effects = self._swim.receive(envelope, now, by_tcp=by_tcp)
         if not isinstance(message, _SWIM_ONLY):
-            effects += self._hear(message, sender, now)
+            effects += self._dispatch(message, sender, now)
         return self._digest(effects, now)
 
     def objection(self, envelope: Envelope, key: bytes, now: float) -> list[Effect] | None:
@@ -166,14 +166,16 @@ class Participant:
         held = self.view.member(sender.id) if self.view is not None else None
         is_member = held is None or (held.key, held.address) == (key, sender.address)
         if shown == key and (held is None or is_member or self._has_replaced(sender, held)):
-            self._contests.settle(sender.identity)
+            self._conflicts.settle(sender.identity)
             return None
         self._keys_refused += 1
-        answer = self._contests.refuse(sender, held, now) if held is not None and shown == key else []
+        answer = self._conflicts.refuse(sender, held, now) if held is not None and shown == key else []
         if sender.id in self._warned:
             return answer
         self._warned.add(sender.id)
-        what = "another key than this member's was shown and refused; look for a second process with its id"
+        what = (
+            "a peer with another key or address than this member's was refused; look for a second process with its id"
+        )
         return [Warn(what, sender.id, sender.address), *answer]
 
     def _has_replaced(self, sender: Claim, held: Member) -> bool:
@@ -264,7 +266,7 @@ class Participant:
         """Run the timers that are due at `now`."""
         if self._has_ended:
             return []
-        effects = self._digest([*self._outlive_rumours(now), *self._namesake.tick(now)], now)
+        effects = self._digest([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
         effects += self._digest(self._swim.tick(now), now)
         effects += self._digest(self._agreement.tick(now), now)
         effects += self._digest(self._handoff.tick(now), now)
@@ -275,7 +277,7 @@ class Participant:
         if self._has_ended:
             return float("inf")
         return min(
-            self._namesake.next_deadline(),
+            self._duplicate.next_deadline(),
             self._swim.next_deadline(),
             self._agreement.next_deadline(now),
             self._handoff.next_deadline(),
@@ -307,23 +309,23 @@ class Participant:
         """Return whether the sender is this process, possibly as an earlier run."""
         return sender.id == self.me.id and sender.address == self.me.address and sender.incarnation in self._runs
 
-    def _look_for_namesakes(self, claims: Iterable[Claim], now: float) -> None:
+    def _look_for_duplicates(self, claims: Iterable[Claim], now: float) -> None:
         """Record claims that place this node's id at another address, usually that of its previous process."""
         for claim in claims:
             if claim.id == self.me.id and claim.address != self.me.address and not claim.status.is_final:
-                self._namesake.hear_of(claim, now)
+                self._duplicate.on_report(claim, now)
 
-    def _meet_namesake(self, message: Message, sender: Claim, now: float) -> list[Effect]:
+    def _on_duplicate(self, message: Message, sender: Claim, now: float) -> list[Effect]:
         """Handle a message from another process with this node's id. One of the two must stop."""
         effects: list[Effect] = []
-        if self._namesake.hear(sender, message if isinstance(message, Meet) else None, now):
+        if self._duplicate.hear(sender, message if isinstance(message, Meet) else None, now):
             what = "another process has this node's id, and is refused: their data_dir is a copy, or is mounted twice"
             effects.append(Warn(what, self.me.id, sender.address))
         if sender.incarnation == self.me.incarnation and sender.address < self.me.address:
             # Both started in the same millisecond, so peers could never tell them apart without a new incarnation.
-            effects += self._outlive(sender, now)
-        mine = self._agreement.standing(now)
-        if self._namesake.outranks(self._swim.me, mine, now):
+            effects += self._supersede(sender, now)
+        mine = self._agreement.lineage_status(now)
+        if self._duplicate.outranks(self._swim.me, mine, now):
             self._has_ended = True
             why = f"another process has the id of this node, {self.me.id}, and lives at {sender.address}"
             return [*effects, LeaseUntil(float("-inf")), Excluded(why, self.me.id, sender.address)]
@@ -332,21 +334,21 @@ class Participant:
             effects.append(Send(sender.address, Exchange(False)))
         return effects
 
-    def _outlive_rumours(self, now: float) -> list[Effect]:
+    def _supersede_reported_run(self, now: float) -> list[Effect]:
         """Move to a higher incarnation if peers report a later run of this node that does not reply."""
-        past = self._namesake.unfounded(now)
-        return self._outlive(past, now) if past is not None and past.incarnation > self.me.incarnation else []
+        past = self._duplicate.pop_unanswered(now)
+        return self._supersede(past, now) if past is not None and past.incarnation > self.me.incarnation else []
 
-    def _outlive(self, claim: Claim, now: float) -> list[Effect]:
+    def _supersede(self, claim: Claim, now: float) -> list[Effect]:
         why = "a later run of this node is known to the others: its clock was set back, or its id is used twice"
         return self._agreement.start_over(why, now, after=claim.incarnation)
 
     # Helpers
 
-    def _hear(self, message: Message, sender: Claim, now: float) -> list[Effect]:
+    def _dispatch(self, message: Message, sender: Claim, now: float) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
-            return self._handed_over(self._handoff.receive(message, sender.identity))
-        assert not isinstance(message, _SWIM_ONLY), "those are no part of an agreement"
+            return self._as_sends(self._handoff.receive(message, sender.identity))
+        assert not isinstance(message, _SWIM_ONLY), "SWIM messages are handled by the caller"
         return self._agreement.receive(message, sender, now)
 
     def _digest(self, effects: Sequence[Effect | HandoffEffect], now: float) -> list[Effect]:
@@ -373,11 +375,11 @@ class Participant:
                 case Send(address, message) if address == self.me.address and isinstance(message, _SWIM_ONLY):
                     pass  # meant for a node that had this address before
                 case Send(address, message) if address == self.me.address:
-                    queue.extend(self._hear(message, self.sender, now))
+                    queue.extend(self._dispatch(message, self.sender, now))
                     queue.extend(self._handoff.excuse(self._agreement.excused))
                 case InstallView(view):
                     outward.append(effect)
-                    outward += self._handed_over(self._handoff.install(view, self._who, now))
+                    outward += self._as_sends(self._handoff.install(view, self._who, now))
                 case SelfFence(_, me):
                     self._who = me.identity
                     self._runs.add(me.incarnation)
@@ -388,10 +390,10 @@ class Participant:
                     self._contacts.remember(member.address, now)
                     outward.append(effect)
                 case _:
-                    outward += self._handed_over([effect])
+                    outward += self._as_sends([effect])
         return outward
 
-    def _handed_over(self, effects: Iterable[Effect | HandoffEffect]) -> list[Effect]:
+    def _as_sends(self, effects: Iterable[Effect | HandoffEffect]) -> list[Effect]:
         """Return the effects with each hand-off `Tell` converted to a `Send`."""
         return [
             Send(effect.member.address, effect.message) if isinstance(effect, Tell) else effect for effect in effects
@@ -400,8 +402,8 @@ class Participant:
     def _on_change(self, claim: Claim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
             if claim.address == self.me.address:
-                return self._outlive(claim, now)  # no other process can be at this node's address
-            self._namesake.hear_of(claim, now)
+                return self._supersede(claim, now)  # no other process can be at this node's address
+            self._duplicate.on_report(claim, now)
             return []
         if claim.status is Status.DEAD:
             self._contacts.remember(claim.address, now)

@@ -55,8 +55,8 @@ from ..messages.effects import (
     Send,
 )
 from ..profile import Profile
-from .death_proofs import Evidence, is_same_process
-from .joining import Applicant, Founding
+from .death_proofs import DeathProofs, is_same_process
+from .joining import Founding, Joiner
 from .lineage import Council
 from .waiting_reason import Outlook
 
@@ -67,12 +67,12 @@ _NOBODY: frozenset[Identity] = frozenset()
 _IDLE_LEASES = 3
 """Lease durations without a lease after which a node moves to a serving lineage."""
 
-_CHANCE_BITS = 80
+_RANDOM_BITS = 80
 
 
-def new_lineage(born_ms: int, rng: random.Random) -> str:
+def new_lineage(created_ms: int, rng: random.Random) -> str:
     """Return a new lineage name: 48 bits of creation time and 80 random bits, in hexadecimal."""
-    return f"{born_ms % (1 << 48):012x}{rng.getrandbits(_CHANCE_BITS):020x}"
+    return f"{created_ms % (1 << 48):012x}{rng.getrandbits(_RANDOM_BITS):020x}"
 
 
 class Agreement:
@@ -104,7 +104,7 @@ class Agreement:
         """
         self.me = me
         self.view: View | None = None
-        self.evidence = Evidence(profile, trusts_refusal=trusts_refusal)
+        self.evidence = DeathProofs(profile, trusts_refusal=trusts_refusal)
         self.fences = 0
         self._profile = profile
         self._rng = rng
@@ -116,90 +116,90 @@ class Agreement:
         self._started_at = now
         self._first_incarnation = me.incarnation
         self._claims: tuple[Claim, ...] = ()
-        self._council: Council | None = None
-        self._applicant: Applicant | None = None
+        self._state: Council | None = None
+        self._joiner: Joiner | None = None
         self._meet_at = now
         self._has_departed = False
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
-            self._council = Council(me, profile, rng, [record.view], self.evidence, self._charter, now)
-            self._council.restore(record, now)
+            self._state = Council(me, profile, rng, [record.view], self.evidence, self._charter, now)
+            self._state.restore(record, now)
         else:
-            self._seek(now)
+            self._start_joining(now)
 
     # State
 
     @property
     def lineage(self) -> str | None:
         """The name of the lineage that this node belongs to or is applying to."""
-        if self._council is not None:
-            return self._council.view.lineage
-        return self._applicant.lineage if self._applicant is not None else None
+        if self._state is not None:
+            return self._state.view.lineage
+        return self._joiner.lineage if self._joiner is not None else None
 
     @property
     def council(self) -> Council | None:
         """This node's state in its lineage, or None while it is joining."""
-        return self._council
+        return self._state
 
     def is_serving(self, now: float) -> bool:
         """Return whether this node may act under the current view."""
-        return self._council is not None and self._council.is_serving(now)
+        return self._state is not None and self._state.is_serving(now)
 
-    def standing(self, now: float) -> Meet | None:
+    def lineage_status(self, now: float) -> Meet | None:
         """Return a `Meet` reply that describes this node's lineage, or None if it has none."""
-        return self._council.meet(now, is_reply=True) if self._council is not None else None
+        return self._state.meet(now, is_reply=True) if self._state is not None else None
 
     def outlook(self, now: float) -> Outlook:
         """Return the last known view and, if this node is not serving, the reason."""
-        if self._council is not None:
-            return self._council.outlook(now)
-        assert self._applicant is not None, "a node looks for a lineage or has one"
-        return self._applicant.outlook(now)
+        if self._state is not None:
+            return self._state.outlook(now)
+        assert self._joiner is not None, "a node looks for a lineage or has one"
+        return self._joiner.outlook(now)
 
     @property
     def excused(self) -> frozenset[Identity]:
         """Runs that need not be waited for, because they are proven dead or have released their lease."""
-        released = self._council.released if self._council is not None else _NOBODY
+        released = self._state.released if self._state is not None else _NOBODY
         return released | self.evidence.proven.keys() if self.evidence.proven else released
 
     @property
     def record(self) -> Record:
         """The current state that must survive a restart."""
-        if self._council is not None:
-            return self._council.polls.voter.record(self.me.incarnation)
+        if self._state is not None:
+            return self._state.polls.voter.record(self.me.incarnation)
         return Record(self.me.incarnation)
 
     # Events
 
     def unwritten(self, written: Record | None) -> None:
         """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent."""
-        if self._council is not None:
-            self._council.polls.voter.take_back(written)
+        if self._state is not None:
+            self._state.polls.voter.roll_back(written)
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims about all nodes."""
         self._claims = tuple(claims)
-        if self._applicant is not None:
-            self._applicant.meet_peers(self._peers(), now)
-        if self._council is not None:
-            return self._conclude(self._council.believe(self._claims, now), now)
+        if self._joiner is not None:
+            self._joiner.set_peers(self._peers(), now)
+        if self._state is not None:
+            return self._conclude(self._state.believe(self._claims, now), now)
         return []
 
     def change(self, me: Member, now: float) -> list[Effect]:
         """Update this node's member record, keeping its incarnation."""
         self.me = replace(me, incarnation=self.me.incarnation)
-        if self._applicant is not None:
-            self._applicant.me = self.me
-        if self._council is not None:
-            return self._conclude(self._council.change(self.me, now), now)
+        if self._joiner is not None:
+            self._joiner.me = self.me
+        if self._state is not None:
+            return self._conclude(self._state.change(self.me, now), now)
         return []
 
     def release(self, now: float) -> list[Effect]:
         """Release the lease permanently and ask to be removed from the view. The last effect will be `Depart`."""
         if self._has_departed:
             return []
-        if self._council is None:
+        if self._state is None:
             return self._depart()
-        return self._conclude(self._council.release(now), now)
+        return self._conclude(self._state.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
         """Abandon the lineage and start over as a new run.
@@ -207,11 +207,11 @@ class Agreement:
         This is an operator's last resort after quorum loss: the other members may still be running and deciding views.
         A node that is still joining stops waiting for its target lineage and for the expected nodes.
         """
-        if self._council is None:
-            if self._applicant is not None:
-                self._applicant.dissolve(now)
+        if self._state is None:
+            if self._joiner is not None:
+                self._joiner.dissolve(now)
             return []
-        self._council.ending, self._council.is_welcome_back = why, False
+        self._state.ending, self._state.may_rejoin = why, False
         return self._conclude([], now)
 
     def start_over(self, why: str, now: float, *, after: int = 0) -> list[Effect]:
@@ -220,9 +220,9 @@ class Agreement:
         The new run applies to the same lineage. The other members see a proven crash.
         """
         self._first_incarnation = max(self._first_incarnation, after + 1)
-        if self._council is None:
-            return self._go_on_anew(why, now, self.lineage)
-        self._council.ending = why
+        if self._state is None:
+            return self._start_new_run(why, now, self.lineage)
+        self._state.ending = why
         return self._conclude([], now)
 
     def refused(self, address: str, now: float) -> list[Effect]:
@@ -234,7 +234,7 @@ class Agreement:
         return self._accuse(self.evidence.answered(address, by, now))
 
     def _accuse(self, accused: list[Identity]) -> list[Effect]:
-        return self._council.accuse(accused) if self._council is not None else []
+        return self._state.accuse(accused) if self._state is not None else []
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
         """Handle a message from `sender`, which the transport has authenticated."""
@@ -248,16 +248,16 @@ class Agreement:
                 return self._conclude(self._on_meet(message, sender, now), now)
             case Unfit(why):
                 return [Excluded(why, sender.id, sender.address)]
-            case _ if self._council is not None and message.lineage == self._council.view.lineage:
-                return self._conclude(self._council.receive(message, sender, now), now)
-            case Decided(lineage, views) if self._applicant is not None and lineage == self._applicant.lineage:
+            case _ if self._state is not None and message.lineage == self._state.view.lineage:
+                return self._conclude(self._state.receive(message, sender, now), now)
+            case Decided(lineage, views) if self._joiner is not None and lineage == self._joiner.lineage:
                 return self._conclude(self._on_decided(views, now), now)
-            case Spent(lineage, who) if self._applicant is not None and who == self.me.identity:
-                return self._go_on_anew("it was let in, and left out again before it knew", now, lineage, ())
-            case NotRenewed(lineage, _, Denial.LEFT) if (
-                self._applicant is not None and lineage == self._applicant.lineage
-            ):
-                self._applicant.on_left(sender, now)
+            case Spent(lineage, who) if self._joiner is not None and who == self.me.identity:
+                return self._start_new_run(
+                    "this run was admitted and removed again before it received a view", now, lineage, ()
+                )
+            case NotRenewed(lineage, _, Denial.LEFT) if self._joiner is not None and lineage == self._joiner.lineage:
+                self._joiner.on_left(sender, now)
                 return []
             case _:
                 return self._answer_foreign(message, sender, now)
@@ -269,38 +269,38 @@ class Agreement:
         if self._has_departed:
             return []
         effects = self.evidence.tick(now)
-        if self._applicant is not None:
-            effects += self._applicant.tick(now)
-            if self._applicant.is_due(now):
+        if self._joiner is not None:
+            effects += self._joiner.tick(now)
+            if self._joiner.is_due(now):
                 effects += self._found(now)
             return self._conclude(effects, now)
-        assert self._council is not None, "a node looks for a lineage or has one"
-        effects += self._council.tick(now)
+        assert self._state is not None, "a node looks for a lineage or has one"
+        effects += self._state.tick(now)
         if now >= self._meet_at:
-            effects += self._meet_strangers(now)
+            effects += self._announce_lineage(now)
         return self._conclude(effects, now)
 
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         if self._has_departed:
             return float("inf")
-        if self._applicant is not None:
-            return min(self.evidence.next_deadline(), self._applicant.next_deadline())
-        assert self._council is not None, "a node looks for a lineage or has one"
-        return min(self.evidence.next_deadline(), self._council.next_deadline(now), self._meet_at)
+        if self._joiner is not None:
+            return min(self.evidence.next_deadline(), self._joiner.next_deadline())
+        assert self._state is not None, "a node looks for a lineage or has one"
+        return min(self.evidence.next_deadline(), self._state.next_deadline(now), self._meet_at)
 
     # Entering a lineage
 
-    def _seek(self, now: float) -> Applicant:
-        self._council = None
-        applicant = Applicant(self.me, self._profile, self._rng, self._founding, self._charter, now)
-        applicant.meet_peers(self._peers(), now)
-        self._applicant = applicant
-        return applicant
+    def _start_joining(self, now: float) -> Joiner:
+        self._state = None
+        joiner = Joiner(self.me, self._profile, self._rng, self._founding, self._charter, now)
+        joiner.set_peers(self._peers(), now)
+        self._joiner = joiner
+        return joiner
 
     def _found(self, now: float) -> list[Effect]:
-        born_ms = self._first_incarnation + int((now - self._started_at) * 1000)
-        lineage = new_lineage(born_ms, self._rng)
+        created_ms = self._first_incarnation + int((now - self._started_at) * 1000)
+        lineage = new_lineage(created_ms, self._rng)
         return self._enter((View(lineage, 1, (self.me,), round(self._profile.lease * 1000)),), now)
 
     def _on_decided(self, views: tuple[View, ...], now: float) -> list[Effect]:
@@ -309,14 +309,14 @@ class Agreement:
         if held is None or held.identity != self.me.identity:
             return []
         if held.address != self.me.address:
-            return self._go_on_anew("another process has this node's id, and began in the same moment", now)
+            return self._start_new_run("another process has this node's id, and started in the same millisecond", now)
         return self._enter(views, now)
 
     def _enter(self, views: tuple[View, ...], now: float) -> list[Effect]:
-        self._applicant = None
-        self._council = Council(self.me, self._profile, self._rng, views, self.evidence, self._charter, now)
+        self._joiner = None
+        self._state = Council(self.me, self._profile, self._rng, views, self.evidence, self._charter, now)
         self._meet_at = now + self._profile.renewal
-        return [*self._council.begin(now), *self._council.believe(self._claims, now)]
+        return [*self._state.begin(now), *self._state.believe(self._claims, now)]
 
     # Leaving a lineage
 
@@ -328,7 +328,7 @@ class Agreement:
             if isinstance(effect, InstallView):
                 outward += map(Notify, self._changes(effect.view))
                 self.view = effect.view
-        council = self._council
+        council = self._state
         if council is not None and (council.has_departed or (council.is_released and council.ending is not None)):
             return [*outward, *self._depart()]
         if council is not None and council.ending is not None:
@@ -346,13 +346,13 @@ class Agreement:
 
     def _start_over(self, why: str, now: float) -> list[Effect]:
         """Fence this run and look for a lineage as a new run, trying the previous lineage first if allowed."""
-        assert self._council is not None, "only who belongs to a lineage can leave it"
-        left = self._council.view
-        if self._council.is_welcome_back:
-            return self._go_on_anew(why, now, left.lineage, tuple(member.address for member in left.members))
-        return self._go_on_anew(why, now)
+        assert self._state is not None, "leaving requires a lineage"
+        left = self._state.view
+        if self._state.may_rejoin:
+            return self._start_new_run(why, now, left.lineage, tuple(member.address for member in left.members))
+        return self._start_new_run(why, now)
 
-    def _go_on_anew(
+    def _start_new_run(
         self, why: str, now: float, lineage: str | None = None, voters: tuple[str, ...] = ()
     ) -> list[Effect]:
         """Fence this run and start a new one, which applies to `lineage` or, without one, searches."""
@@ -360,15 +360,15 @@ class Agreement:
         incarnation = max(self.me.incarnation + 1, self._first_incarnation + age_ms)
         self.me = replace(self.me, incarnation=incarnation)
         self.fences += 1
-        applicant = self._seek(now)
+        joiner = self._start_joining(now)
         if lineage is not None:
-            applicant.aim(lineage, voters, now)
+            joiner.set_target(lineage, voters, now)
         effects: list[Effect] = [LeaseUntil(float("-inf")), SelfFence(why, self.me)]
-        words = [effect for effect in applicant.tick(now) if isinstance(effect, Send)]
+        sends = [effect for effect in joiner.tick(now) if isinstance(effect, Send)]
         if self.me.has_record:
             # The new incarnation must be on disk before any message carries it.
-            return [*effects, Persist(Record(incarnation), tuple(words))]
-        return [*effects, *words]
+            return [*effects, Persist(Record(incarnation), tuple(sends))]
+        return [*effects, *sends]
 
     def _depart(self) -> list[Effect]:
         self._has_departed = True
@@ -383,35 +383,35 @@ class Agreement:
     def _on_hello(self, hello: Hello, sender: Claim, now: float) -> list[Effect]:
         if hello.member.identity != sender.identity:
             return []
-        if self._applicant is not None:
-            self._applicant.on_hello(hello, now)
+        if self._joiner is not None:
+            self._joiner.on_hello(hello, now)
             return []
-        assert self._council is not None, "a node looks for a lineage or has one"
-        held = self._council.view.member(sender.id)
+        assert self._state is not None, "a node looks for a lineage or has one"
+        held = self._state.view.member(sender.id)
         if held is not None and is_same_process(hello.member, held):
             self.evidence.replaced(held.identity, now)
-        answer = Send(sender.address, self._council.meet(now, is_reply=True))
-        return [answer, *self._council.believe(self._claims, now)]
+        answer = Send(sender.address, self._state.meet(now, is_reply=True))
+        return [answer, *self._state.believe(self._claims, now)]
 
     def _on_meet(self, meet: Meet, sender: Claim, now: float) -> list[Effect]:
-        if self._applicant is not None:
-            self._applicant.on_meet(meet, sender, now)
+        if self._joiner is not None:
+            self._joiner.on_meet(meet, sender, now)
             return []
-        council = self._council
+        council = self._state
         assert council is not None, "a node looks for a lineage or has one"
         mine = council.view
         if meet.lineage == mine.lineage:
             # The lineage may have moved so far past a stored view that none of that view's members remain.
             return [Send(sender.address, Fetch(mine.lineage, mine.number))] if meet.number > mine.number else []
         if meet.is_serving and (
-            council.unserved(now) >= _IDLE_LEASES * self._profile.lease
+            council.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
             or (-meet.size, meet.lineage) < (-len(mine.members), mine.lineage)
         ):
             council.ending = "another lineage of this cluster serves"
-            council.is_welcome_back = False
+            council.may_rejoin = False
             effects = self._conclude([], now)
-            if self._applicant is not None:
-                self._applicant.on_meet(meet, sender, now)
+            if self._joiner is not None:
+                self._joiner.on_meet(meet, sender, now)
             return effects
         return [] if meet.is_reply else [Send(sender.address, council.meet(now, is_reply=True))]
 
@@ -421,14 +421,14 @@ class Agreement:
         if isinstance(message, Renew | Apply):
             # An applicant needs the answer too: it may be waiting for this node's vote.
             effects.append(Send(sender.address, NotRenewed(message.lineage, message.number, Denial.LEFT)))
-        if self._council is not None:
-            effects.append(Send(sender.address, self._council.meet(now, is_reply=False)))
+        if self._state is not None:
+            effects.append(Send(sender.address, self._state.meet(now, is_reply=False)))
         return effects
 
-    def _meet_strangers(self, now: float) -> list[Effect]:
+    def _announce_lineage(self, now: float) -> list[Effect]:
         """Announce this lineage to live nodes that are not in the view."""
-        assert self._council is not None, "only who has a lineage can present it"
+        assert self._state is not None, "announcing requires a lineage"
         self._meet_at = now + 2 * self._profile.renewal
-        known = {member.id for member in self._council.view.members}
+        known = {member.id for member in self._state.view.members}
         to = [claim for claim in self._claims if claim.id not in known and not claim.status.is_final]
-        return [Send(claim.address, self._council.meet(now, is_reply=False)) for claim in to if claim.id != self.me.id]
+        return [Send(claim.address, self._state.meet(now, is_reply=False)) for claim in to if claim.id != self.me.id]

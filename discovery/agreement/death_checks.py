@@ -14,41 +14,41 @@ from ..messages.agreement import Accept, Alive, Nack, Prepare, Proof
 from ..messages.effects import Effect, Send
 from ..profile import Profile
 
-__all__ = ["Objections"]
+__all__ = ["DeathChecks"]
 
-_ANSWERS_EXPECTED = 1.0
+_REPLY_TIMEOUT = 1.0
 """Seconds during which an accused member's reply is forwarded to the accuser."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Question:
+class _HeldRequest:
     message: Prepare | Accept
     address: str
     until: float
 
 
-class Objections:
+class DeathChecks:
     """Pending probes of members reported dead, and the requests that wait for the results."""
 
     def __init__(self, profile: Profile) -> None:
         """Start with no pending probes."""
         self._profile = profile
         self._accusers: dict[tuple[Identity, str], float] = {}
-        self._questions: list[_Question] = []
+        self._requests: list[_HeldRequest] = []
 
     def clear(self) -> None:
         """Drop all pending probes and requests; called when a view is installed."""
         self._accusers.clear()
-        self._questions.clear()
+        self._requests.clear()
 
     def ask(self, who: Identity, at: str, lineage: str, accuser: str, now: float) -> list[Effect]:
         """Probe the run `who` at address `at`, on behalf of the node at address `accuser`."""
-        self._accusers[who, accuser] = now + _ANSWERS_EXPECTED
+        self._accusers[who, accuser] = now + _REPLY_TIMEOUT
         return [Send(at, Proof(lineage, who))]
 
     def hold(self, message: Prepare | Accept, address: str, asked: dict[Identity, str], now: float) -> list[Effect]:
         """Hold a ballot's request and probe the runs in `asked`, which the ballot lists as dead."""
-        self._questions.append(_Question(message, address, now + self._profile.probe_timeout))
+        self._requests.append(_HeldRequest(message, address, now + self._profile.probe_timeout))
         return [Send(at, Proof(message.lineage, who)) for who, at in sorted(asked.items())]
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
@@ -59,20 +59,20 @@ class Objections:
                 del self._accusers[who, accuser]
                 if now < until:
                     effects.append(Send(accuser, message))
-        for question in tuple(self._questions):
-            asked = question.message
+        for request in tuple(self._requests):
+            asked = request.message
             if message.who in asked.dead:
-                self._questions.remove(question)
+                self._requests.remove(request)
                 nack = Nack(asked.lineage, asked.number, asked.ballot, None, (message.who,))
-                effects.append(Send(question.address, nack))
+                effects.append(Send(request.address, nack))
         return effects
 
     def unanswered(self, now: float) -> list[tuple[Prepare | Accept, str]]:
         """Remove and return the held requests whose probes timed out, each with its sender's address."""
-        due = [question for question in self._questions if now >= question.until]
-        self._questions = [question for question in self._questions if now < question.until]
-        return [(question.message, question.address) for question in due]
+        due = [request for request in self._requests if now >= request.until]
+        self._requests = [request for request in self._requests if now < request.until]
+        return [(request.message, request.address) for request in due]
 
     def next_deadline(self) -> float:
         """Return when the next held request times out."""
-        return min((question.until for question in self._questions), default=float("inf"))
+        return min((request.until for request in self._requests), default=float("inf"))

@@ -28,7 +28,7 @@ from ..member import Identity, Member
 from ..messages.effects import Check, Effect
 from ..profile import Profile
 
-__all__ = ["Evidence", "is_same_process"]
+__all__ = ["DeathProofs", "is_same_process"]
 
 _TRIES = 3
 _TRY_PAUSE = 0.2
@@ -37,10 +37,10 @@ _TRY_PAUSE = 0.2
 _OBJECTION_WINDOW = 0.05
 """Minimum seconds that voters have to object."""
 
-_UNDER_WAY = 0.01
+_IN_FLIGHT = 0.01
 """Seconds after a connection closes during which messages may still be in flight on other sockets."""
 
-_REMEMBERED = 60.0
+_RETENTION = 60.0
 """Seconds to keep the proof for a run that is not in the current view."""
 
 
@@ -54,7 +54,7 @@ def is_same_process(newer: Member, member: Member) -> bool:
 
 
 @dataclass(slots=True)
-class _Case:
+class _PendingProof:
     """A proof in progress, for a run that closed its connection."""
 
     address: str
@@ -65,7 +65,7 @@ class _Case:
     proven_at: float | None = None
 
 
-class Evidence:
+class DeathProofs:
     """One node's completed and pending proofs that other runs are dead."""
 
     def __init__(self, profile: Profile, *, trusts_refusal: bool) -> None:
@@ -75,7 +75,7 @@ class Evidence:
         self._trusts_refusal = trusts_refusal
         self._connected: dict[Identity, str] = {}
         self._ended: dict[Identity, str] = {}
-        self._cases: dict[Identity, _Case] = {}
+        self._pending: dict[Identity, _PendingProof] = {}
         self._kept: set[Identity] = set()
 
     def is_connected(self, who: Identity) -> bool:
@@ -88,37 +88,37 @@ class Evidence:
         """Record an open outgoing connection to the run's own address."""
         self._connected[who] = address
         self._ended.pop(who, None)
-        self._cases.pop(who, None)
+        self._pending.pop(who, None)
 
     def ended(self, who: Identity, now: float, *, by_peer: bool) -> None:
         """Record that the outgoing connection to the run closed; `by_peer` means by FIN or RST, not by timeout."""
         address = self._connected.pop(who, None)
         if address is not None and by_peer and self._trusts_refusal:
             self._ended[who] = address
-            self._cases[who] = _Case(address, now, now, now)
+            self._pending[who] = _PendingProof(address, now, now, now)
 
     def refused(self, address: str, now: float) -> list[Identity]:
         """Record a refused connection; return the runs to report to the voters as dead."""
         accused: list[Identity] = []
-        for who, case in sorted(self._cases.items()):
-            if case.address == address and case.proven_at is None and now >= case.not_before:
-                case.proven_at = now + max(_OBJECTION_WINDOW, self._profile.settle_departure)
+        for who, pending in sorted(self._pending.items()):
+            if pending.address == address and pending.proven_at is None and now >= pending.not_before:
+                pending.proven_at = now + max(_OBJECTION_WINDOW, self._profile.settle_departure)
                 accused.append(who)
         return accused
 
     def answered(self, address: str, by: Identity, now: float) -> list[Identity]:
         """Record that `by` accepted a new connection; return other runs at the address, as `refused` does."""
-        case = self._cases.get(by)
-        if case is not None and case.address == address:
-            self._postpone(case, now, self._profile.lease)
+        pending = self._pending.get(by)
+        if pending is not None and pending.address == address:
+            self._postpone(pending, now, self._profile.lease)
         # The run that accepted the connection is alive.
         return [who for who in self.refused(address, now) if who != by]
 
     def heard(self, who: Identity, now: float) -> None:
         """Record a message from the run, over any transport."""
-        case = self._cases.get(who)
-        if case is not None:
-            self._postpone(case, now, 0.0 if now < case.since + _UNDER_WAY else self._profile.lease)
+        pending = self._pending.get(who)
+        if pending is not None:
+            self._postpone(pending, now, 0.0 if now < pending.since + _IN_FLIGHT else self._profile.lease)
 
     def replaced(self, who: Identity, now: float) -> None:
         """Mark the run dead because a newer run in the same process has sent a message."""
@@ -128,9 +128,9 @@ class Evidence:
         """Withdraw or postpone the proof because the run was reported alive."""
         if self.proven.pop(who, None) is not None and who in self._ended:
             # The report may be stale. If so, the address will refuse again.
-            self._cases[who] = _Case(self._ended[who], now, now, now)
-        if who in self._cases:
-            self._postpone(self._cases[who], now, self._profile.lease)
+            self._pending[who] = _PendingProof(self._ended[who], now, now, now)
+        if who in self._pending:
+            self._postpone(self._pending[who], now, self._profile.lease)
 
     def believe(self, who: Identity, now: float) -> None:
         """Adopt a proposer's proof of the run's death, which this node has no reason to doubt."""
@@ -141,36 +141,38 @@ class Evidence:
     def tick(self, now: float) -> list[Effect]:
         """Request the connection attempts that are due, and complete the proofs that no voter objected to."""
         effects: list[Effect] = []
-        for who, case in sorted(self._cases.items()):
-            if who not in self._kept and now >= case.since + _REMEMBERED:
-                del self._cases[who]
-            elif case.proven_at is not None:
-                if now >= case.proven_at:
+        for who, pending in sorted(self._pending.items()):
+            if who not in self._kept and now >= pending.since + _RETENTION:
+                del self._pending[who]
+            elif pending.proven_at is not None:
+                if now >= pending.proven_at:
                     self._prove(who, now)
-            elif now >= case.check_at:
-                case.tries += 1
-                case.check_at = now + (_TRY_PAUSE if case.tries < _TRIES else self._profile.lease)
-                effects.append(Check(case.address))
+            elif now >= pending.check_at:
+                pending.tries += 1
+                pending.check_at = now + (_TRY_PAUSE if pending.tries < _TRIES else self._profile.lease)
+                effects.append(Check(pending.address))
         return effects
 
     def next_deadline(self) -> float:
         """Return when `tick` must be called again at the latest."""
-        due = (case.check_at if case.proven_at is None else case.proven_at for case in self._cases.values())
+        due = (
+            pending.check_at if pending.proven_at is None else pending.proven_at for pending in self._pending.values()
+        )
         return min(due, default=float("inf"))
 
     def forget(self, kept: set[Identity], now: float) -> None:
         """Drop old proof of runs that are not among `kept`, the members of the view."""
         self._kept = kept
-        self.proven = {who: since for who, since in self.proven.items() if who in kept or now < since + _REMEMBERED}
+        self.proven = {who: since for who, since in self.proven.items() if who in kept or now < since + _RETENTION}
         self._ended = {who: at for who, at in self._ended.items() if who in kept or who in self.proven}
 
     def _prove(self, who: Identity, now: float) -> None:
-        self._cases.pop(who, None)
+        self._pending.pop(who, None)
         address = self._connected.pop(who, None)
         if address is not None:
             self._ended[who] = address
         self.proven.setdefault(who, now)
 
-    def _postpone(self, case: _Case, now: float, silence: float) -> None:
-        case.proven_at = None
-        case.check_at = case.not_before = now + silence
+    def _postpone(self, pending: _PendingProof, now: float, silence: float) -> None:
+        pending.proven_at = None
+        pending.check_at = pending.not_before = now + silence

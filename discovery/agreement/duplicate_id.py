@@ -25,15 +25,15 @@ from ..messages.effects import Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
 
-__all__ = ["Namesake"]
+__all__ = ["DuplicateId"]
 
-_PATIENCE_LEASES = 3
+_GRACE_LEASES = 3
 """Grace period, in lease durations, for the duplicate to stop or for a reported run to reply."""
 
 
-def _rank(standing: Meet) -> tuple[int, tuple[str, ...]]:
+def _rank(lineage_status: Meet) -> tuple[int, tuple[str, ...]]:
     """Return a sort key that is equal for all members of a view. The side with the lower key stays."""
-    return -standing.size, standing.voters if standing.size > 1 else ()
+    return -lineage_status.size, lineage_status.voters if lineage_status.size > 1 else ()
 
 
 @dataclass(slots=True)
@@ -43,21 +43,21 @@ class _Other:
     claim: Claim
     since: float
     heard_at: float
-    standing: Meet | None = None
+    lineage_status: Meet | None = None
 
 
-class Namesake:
+class DuplicateId:
     """Tracks another process that uses this node's id."""
 
     def __init__(self, profile: Profile) -> None:
         """Start with no known duplicate."""
-        self._patience = _PATIENCE_LEASES * profile.lease
+        self._grace = _GRACE_LEASES * profile.lease
         self._pause = profile.lease / 2
         self._other: _Other | None = None
-        self._rumour: tuple[Claim, float] | None = None
+        self._reported: tuple[Claim, float] | None = None
         self._ask_at = float("inf")
 
-    def hear(self, claim: Claim, standing: Meet | None, now: float) -> bool:
+    def hear(self, claim: Claim, lineage_status: Meet | None, now: float) -> bool:
         """Record a message received from a duplicate over TCP; return whether the duplicate is new."""
         other = self._other
         is_new = other is None or other.claim.identity != claim.identity or other.claim.address != claim.address
@@ -65,13 +65,13 @@ class Namesake:
             other = self._other = _Other(claim, now, now)
             self._ask_at = now
         other.heard_at = now
-        other.standing = standing or other.standing
+        other.lineage_status = lineage_status or other.lineage_status
         return is_new
 
-    def hear_of(self, claim: Claim, now: float) -> None:
+    def on_report(self, claim: Claim, now: float) -> None:
         """Record a third node's report of a run with this node's id at another address."""
-        if self._rumour is None or self._rumour[0].incarnation < claim.incarnation:
-            self._rumour = claim, now
+        if self._reported is None or self._reported[0].incarnation < claim.incarnation:
+            self._reported = claim, now
             self._ask_at = now
 
     def outranks(self, me: Claim, mine: Meet | None, now: float) -> bool:
@@ -87,40 +87,40 @@ class Namesake:
         other = self._other
         if other is None:
             return False
-        theirs = other.standing if other.standing is not None and other.standing.is_serving else None
-        is_older = other.claim.incarnation, other.claim.address
+        theirs = other.lineage_status if other.lineage_status is not None and other.lineage_status.is_serving else None
+        their_seniority = other.claim.incarnation, other.claim.address
         if mine is not None and mine.is_serving:
             if theirs is None:
                 return False
-            return (*_rank(theirs), *is_older) < (*_rank(mine), me.incarnation, me.address)
-        if now < other.since + self._patience:
+            return (*_rank(theirs), *their_seniority) < (*_rank(mine), me.incarnation, me.address)
+        if now < other.since + self._grace:
             return False
-        return theirs is not None or is_older < (me.incarnation, me.address)
+        return theirs is not None or their_seniority < (me.incarnation, me.address)
 
-    def unfounded(self, now: float) -> Claim | None:
+    def pop_unanswered(self, now: float) -> Claim | None:
         """Remove and return the reported run if it has not replied within the grace period."""
-        if self._rumour is None:
+        if self._reported is None:
             return None
-        claim, since = self._rumour
+        claim, since = self._reported
         heard_at = self._other.heard_at if self._other is not None else float("-inf")
-        if now < max(since, heard_at) + self._patience:
+        if now < max(since, heard_at) + self._grace:
             return None
-        self._rumour = None
+        self._reported = None
         return claim
 
     def tick(self, now: float) -> list[Effect]:
         """Probe the duplicate and the reported run, and forget a duplicate that has gone silent."""
         if now < self._ask_at:
             return []
-        if self._other is not None and now >= self._other.heard_at + 2 * self._patience:
+        if self._other is not None and now >= self._other.heard_at + 2 * self._grace:
             self._other = None
-        told_of: list[Claim] = []
+        to_probe: list[Claim] = []
         if self._other is not None:
-            told_of.append(self._other.claim)
-            self._other.standing = None  # the duplicate may have lost its lineage since
-        told_of += [self._rumour[0]] if self._rumour is not None else []
-        self._ask_at = now + self._pause if told_of else float("inf")
-        return [Send(address, Exchange(True)) for address in sorted({claim.address for claim in told_of})]
+            to_probe.append(self._other.claim)
+            self._other.lineage_status = None  # the duplicate may have lost its lineage since
+        to_probe += [self._reported[0]] if self._reported is not None else []
+        self._ask_at = now + self._pause if to_probe else float("inf")
+        return [Send(address, Exchange(True)) for address in sorted({claim.address for claim in to_probe})]
 
     def next_deadline(self) -> float:
         """Return when `tick` must be called again at the latest."""

@@ -19,7 +19,7 @@ from ..messages.effects import Check, Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
 
-__all__ = ["Contests"]
+__all__ = ["IdConflicts"]
 
 _PROOF_LEASES = 3
 """Lease durations into a conflict after which a message proves the member alive: no message is delayed that long."""
@@ -29,7 +29,7 @@ _KEPT_MAX = 100
 
 
 @dataclass(slots=True)
-class _Contest:
+class _Conflict:
     held: Identity
     refused: Identity
     since: float
@@ -37,30 +37,33 @@ class _Contest:
     checked_at: float
 
 
-class Contests:
+class IdConflicts:
     """Tracks members whose id a second process claims."""
 
     def __init__(self, profile: Profile) -> None:
         """Start with no conflicts."""
         self._lease = profile.lease
-        self._contests: dict[str, _Contest] = {}
+        self._conflicts: dict[str, _Conflict] = {}
 
     def heard(self, who: Identity, now: float) -> None:
         """Record a message from the run."""
-        contest = self._contests.get(who[0])
-        if contest is not None and contest.held == who:
-            contest.heard_at = now
+        node_id, _ = who
+        conflict = self._conflicts.get(node_id)
+        if conflict is not None and conflict.held == who:
+            conflict.heard_at = now
 
     def settle(self, who: Identity) -> None:
         """End the conflict in which the run was refused, now that the run is accepted."""
-        contest = self._contests.get(who[0])
-        if contest is not None and contest.refused == who:
-            del self._contests[who[0]]
+        node_id, _ = who
+        conflict = self._conflicts.get(node_id)
+        if conflict is not None and conflict.refused == who:
+            del self._conflicts[node_id]
 
     def is_refused(self, who: Identity, now: float) -> bool:
         """Return whether the run was refused recently. Its datagrams, which carry no key, must be dropped too."""
-        contest = self._contests.get(who[0])
-        return contest is not None and contest.refused == who and now < contest.checked_at + 2 * self._lease
+        node_id, _ = who
+        conflict = self._conflicts.get(node_id)
+        return conflict is not None and conflict.refused == who and now < conflict.checked_at + 2 * self._lease
 
     def refuse(self, sender: Claim, held: Member, now: float) -> list[Effect]:
         """Record that `sender` was refused for using the id of the member `held`; return the replies and checks."""
@@ -70,16 +73,16 @@ class Contests:
         answer: list[Effect] = [Send(sender.address, Exchange(False), (at,))]
         if sender.incarnation > held.incarnation:
             answer.append(Check(held.address))
-        contest = self._contests.get(sender.id)
-        if contest is None or (contest.held, contest.refused) != (held.identity, sender.identity):
-            if len(self._contests) >= _KEPT_MAX:
-                del self._contests[next(iter(self._contests))]
-            self._contests[sender.id] = _Contest(held.identity, sender.identity, now, now, now)
+        conflict = self._conflicts.get(sender.id)
+        if conflict is None or (conflict.held, conflict.refused) != (held.identity, sender.identity):
+            if len(self._conflicts) >= _KEPT_MAX:
+                del self._conflicts[next(iter(self._conflicts))]
+            self._conflicts[sender.id] = _Conflict(held.identity, sender.identity, now, now, now)
             return answer
-        if now < contest.checked_at + self._lease:
+        if now < conflict.checked_at + self._lease:
             return []
-        contest.checked_at = now
-        if contest.heard_at >= contest.since + _PROOF_LEASES * self._lease:
+        conflict.checked_at = now
+        if conflict.heard_at >= conflict.since + _PROOF_LEASES * self._lease:
             why = (
                 f"another process with its id is a member, at {held.address}; its data_dir is a copy of that one's, or "
                 f"is mounted twice: give it a new, empty data_dir"

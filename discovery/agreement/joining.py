@@ -29,10 +29,10 @@ from ..messages.effects import Effect, Send
 from ..profile import Profile
 from .waiting_reason import Outlook
 
-__all__ = ["Applicant", "Founding"]
+__all__ = ["Founding", "Joiner"]
 
 _LOWER_ID_WINDOWS = 1.5
-_PATIENCE_WINDOWS = 4
+_DEFER_WINDOWS = 4
 _VOTE_WINDOWS = 2
 _SILENCE_LEASES = 3
 """Lease durations without a reply after which the target lineage is abandoned; sooner if its voters have left."""
@@ -66,7 +66,7 @@ class _Target:
     voters: tuple[str, ...]
     since: float
     heard_at: float
-    vouchers: set[str] = field(default_factory=set[str])
+    announcers: set[str] = field(default_factory=set[str])
     left: set[str] = field(default_factory=set[str])
 
     @property
@@ -75,7 +75,7 @@ class _Target:
         return 2 * len(self.left.intersection(self.voters)) > len(self.voters)
 
 
-class Applicant:
+class Joiner:
     """The state of a node that is looking for a lineage or applying to one."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Applicant:
         self._vote = ""
         self._voted_at = float("-inf")
         self._target: _Target | None = None
-        self._again_at = now
+        self._retry_at = now
         self._peers: tuple[str, ...] = ()
         self._given_up: set[str] = set()
 
@@ -112,18 +112,18 @@ class Applicant:
         """The name of the target lineage, if one was found."""
         return self._target.lineage if self._target is not None else None
 
-    def aim(self, lineage: str, voters: tuple[str, ...], now: float) -> _Target:
+    def set_target(self, lineage: str, voters: tuple[str, ...], now: float) -> _Target:
         """Make `lineage` the target that applications are sent to."""
         # This node counts as having left: if it still had a vote, it would have resumed from its record.
         target = self._target = _Target(lineage, voters, now, now, left={self.me.address})
-        self._again_at = now
+        self._retry_at = now
         return target
 
-    def meet_peers(self, addresses: Collection[str], now: float) -> None:
+    def set_peers(self, addresses: Collection[str], now: float) -> None:
         """Replace the known peer addresses. New peers are contacted on the next tick, without delay."""
         peers = tuple(sorted(addresses))
         if set(peers) - set(self._peers):
-            self._again_at = now
+            self._retry_at = now
         self._peers = peers
 
     def on_hello(self, hello: Hello, now: float) -> None:
@@ -140,9 +140,9 @@ class Applicant:
                 return
             target = None
         if target is None:
-            target = self.aim(meet.lineage, meet.voters, now)
+            target = self.set_target(meet.lineage, meet.voters, now)
         target.heard_at, target.voters = now, meet.voters
-        target.vouchers.add(sender.id)
+        target.announcers.add(sender.id)
         target.left.discard(sender.address)
 
     def on_left(self, sender: Claim, now: float) -> None:
@@ -154,23 +154,23 @@ class Applicant:
         target = self._target
         if target is None:
             return
-        was_voucher = sender.id in target.vouchers
-        target.vouchers.discard(sender.id)
+        was_announcer = sender.id in target.announcers
+        target.announcers.discard(sender.id)
         target.left.add(sender.address)
-        if target.is_over or (was_voucher and not target.vouchers):
-            self._target, self._since, self._again_at = None, now, now
+        if target.is_over or (was_announcer and not target.announcers):
+            self._target, self._since, self._retry_at = None, now, now
 
     def tick(self, now: float) -> list[Effect]:
         """Abandon a silent target, and resend `Hello` or `Apply` when due."""
         target = self._target
         if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease:
             self._target, self._since = None, now
-        if now < self._again_at:
+        if now < self._retry_at:
             return []
-        self._again_at = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
-        return self._knock(now)
+        self._retry_at = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
+        return self._requests(now)
 
-    def _knock(self, now: float) -> list[Effect]:
+    def _requests(self, now: float) -> list[Effect]:
         if self._target is None:
             hello = Hello(self.me, self._give_vote(now), self.is_candidate)
             return [Send(address, hello) for address in self._peers]
@@ -194,7 +194,7 @@ class Applicant:
             for node_id, heard in self._heard.items()
             if node_id < self.me.id and heard.is_candidate and now < heard.at + _LOWER_ID_WINDOWS * window
         ]
-        return not lower or now >= self._since + _PATIENCE_WINDOWS * window
+        return not lower or now >= self._since + _DEFER_WINDOWS * window
 
     def outlook(self, now: float) -> Outlook:
         """Return the reason why this node is not in a view yet."""
@@ -203,21 +203,21 @@ class Applicant:
             at = ", ".join(target.voters) or "the addresses that discovery shows"
             what = (
                 f"the cluster that it has found to let it in: more than half of the voters of its last view, {at}, "
-                f"have to be there. If they are gone for good, have those who are left start over: ringcast dissolve"
+                f"have to be there. If they are gone for good, have the remaining nodes start over: ringcast dissolve"
             )
         elif not founding.is_allowed:
             what = (
-                "a cluster that it can join, for it is not to begin one (bootstrap='join'): no member answers at any "
+                "a cluster that it can join, because it may not found one (bootstrap='join'): no member answers at any "
                 "address that discovery shows"
             )
         elif founding.expect > 1:
             what = (
-                f"more than half of the {founding.expect} nodes that it expects; of others it has heard "
-                f"{len(self._heard)}. Discovery has to show nodes that are not ready yet (a Service of Kubernetes: "
+                f"more than half of the {founding.expect} nodes that it expects; other nodes seen so far: "
+                f"{len(self._heard)}. Discovery has to show nodes that are not ready yet (in a Kubernetes Service: "
                 f"publishNotReadyAddresses: true)"
             )
         else:
-            what = "word of others, before it begins a cluster"
+            what = "replies from other nodes, before it founds a cluster"
         return Outlook(View("", 0, (self.me,)), what)
 
     def dissolve(self, now: float) -> None:
@@ -225,11 +225,11 @@ class Applicant:
         if self._target is not None:
             self._given_up.add(self._target.lineage)
         self._founding = replace(self._founding, expect=1)
-        self._target, self._since, self._again_at = None, now, now
+        self._target, self._since, self._retry_at = None, now, now
 
     def next_deadline(self) -> float:
         """Return when `tick` and `is_due` must be called again at the latest."""
-        return self._again_at
+        return self._retry_at
 
     def _give_vote(self, now: float) -> str:
         window = self._profile.discovery_window

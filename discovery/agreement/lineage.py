@@ -46,15 +46,15 @@ from ..messages.agreement import (
 from ..messages.claims import Claim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Record, Send, Warn
 from ..profile import Profile
-from .death_proofs import Evidence, is_same_process
+from .death_proofs import DeathProofs, is_same_process
 from .lease import promise_seconds
 from .next_view import Roll, fits_store
 from .proposal_turn import can_ever_decide
 from .quorum import lease_quorum, voters_of
-from .tenure import Tenure
+from .tenure import LeaseRenewer
 from .view_log import ViewLog, digest_of
 from .voting import Polls
-from .waiting_reason import Outlook, who
+from .waiting_reason import Outlook, format_members
 
 __all__ = ["Council"]
 
@@ -71,7 +71,7 @@ class Council:
         profile: Profile,
         rng: random.Random,
         views: Sequence[View],
-        evidence: Evidence,
+        evidence: DeathProofs,
         charter: Charter,
         now: float,
     ) -> None:
@@ -80,16 +80,16 @@ class Council:
         self.log = ViewLog(views)
         profile = profile.with_lease(self.view.lease_ms / 1000)
         self.ending: str | None = None
-        self.is_welcome_back = True
+        self.may_rejoin = True
         self.has_departed = False
         self.forks = 0
         self._profile = profile
         self._rng = rng
         self._charter = charter
         self._evidence = evidence
-        self._roll = Roll(me, profile, self.log, now)
-        self._tenure = Tenure(profile, now)
-        self.polls = Polls(profile, rng, self._roll, evidence, now)
+        self._planner = Roll(me, profile, self.log, now)
+        self._lease = LeaseRenewer(profile, now)
+        self.polls = Polls(profile, rng, self._planner, evidence, now)
         self._left: set[str] = set()
         self._apply_at = now
         self._depart_by: float | None = None
@@ -110,7 +110,7 @@ class Council:
     @property
     def released(self) -> frozenset[Identity]:
         """Members that have released their lease."""
-        return frozenset(self._roll.released)
+        return frozenset(self._planner.released)
 
     @property
     def is_released(self) -> bool:
@@ -119,25 +119,30 @@ class Council:
 
     def is_serving(self, now: float) -> bool:
         """Return whether this node holds a lease."""
-        return self._tenure.is_serving(now)
+        return self._lease.is_serving(now)
 
-    def unserved(self, now: float) -> float:
+    def seconds_without_lease(self, now: float) -> float:
         """Return the seconds since this node last held a lease."""
-        return self._tenure.unserved(now)
+        return self._lease.seconds_without_lease(now)
 
     def outlook(self, now: float) -> Outlook:
         """Return the last known view and, if this node is not serving, the reason."""
         if self.is_serving(now) or self.is_released:
             return Outlook(self.view)
-        members = [self.me if one.id == self.me.id else self._roll.located(one) for one in self.view.members]
+        members = [
+            self.me if member.id == self.me.id else self._planner.located(member) for member in self.view.members
+        ]
         view = replace(self.view, members=tuple(members))
         voters = voters_of(view)
-        silent = [one for one in voters if one.id != self.me.id and not self._roll.has_heard(one.id, now)]
+        silent = [
+            member for member in voters if member.id != self.me.id and not self._planner.has_heard(member.id, now)
+        ]
         if len(voters) - len(silent) >= lease_quorum(view):
             return Outlook(view, f"the voters of view {view.number} to agree on the next one, or on its lease")
         return Outlook(
             view,
-            f"more than half of the {len(voters)} voters of view {view.number}: there is no word from {who(silent)}. "
+            f"more than half of the {len(voters)} voters of view {view.number}: "
+            f"there is no reply from {format_members(silent)}. "
             f"Start them again, with their data_dir if they had one; only if they are gone for good, have this node "
             f"start over without them: ringcast dissolve --node {self.me.address} {self.me.id}",
         )
@@ -146,8 +151,8 @@ class Council:
 
     def begin(self, now: float) -> list[Effect]:
         """Start as a member of the current view."""
-        assert self.is_member, "whoever begins is in the view"
-        return self._take_seat(now)
+        assert self.is_member, "only a member of the view can begin"
+        return self._start_as_member(now)
 
     def restore(self, record: Record, now: float) -> None:
         """Start as a restarted voter, from its stored record."""
@@ -155,12 +160,12 @@ class Council:
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims, and propose a view if one is due."""
-        self._roll.believe(claims)
+        self._planner.believe(claims)
         return self.polls.consider(now)
 
     def change(self, me: Member, now: float) -> list[Effect]:
         """Update this node's member record, and apply to have it in the next view."""
-        self.me = self._roll.me = me
+        self.me = self._planner.me = me
         self._apply_at = now
         return []
 
@@ -182,7 +187,7 @@ class Council:
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
         """Handle a message for this lineage."""
-        if not self._roll.heard(sender, now):
+        if not self._planner.heard(sender, now):
             return []
         effects = self._react(message, sender, now)
         if not isinstance(message, Renew | Renewed) and self.ending is None:
@@ -200,7 +205,7 @@ class Council:
             case Prepare() | Accept() if message.number != self.view.number + 1:
                 return self._catch_up(message.number - 1, sender)
             case Prepare() | Accept():
-                return self.polls.on_question(message, sender, now) if self.polls.is_voter else []
+                return self.polls.on_request(message, sender, now) if self.polls.is_voter else []
             case Promised() | Accepted() | Nack():
                 return self._on_answer(message, sender, now)
             case Decided(_, views, is_all):
@@ -224,7 +229,7 @@ class Council:
             return effects
         if message.number != self.view.number:
             return effects + self._catch_up(message.number, sender)
-        if not self.polls.is_voter or not self._roll.is_seated(sender.identity):
+        if not self.polls.is_voter or not self._planner.is_in_view(sender.identity):
             return effects
         denial = self.polls.renew(sender.identity, now)
         if denial is not None:
@@ -234,11 +239,11 @@ class Council:
         return [*effects, Send(sender.address, answer)]
 
     def _on_renewed(self, number: int, round_: int, sender: Claim) -> list[Effect]:
-        if not self._is_voice(sender.identity):
+        if not self._is_voter_run(sender.identity):
             return []
         if number != self.view.number or self._depart_by is not None:
             return []
-        return [LeaseUntil(self._tenure.until)] if self._tenure.grant(number, round_, sender.id) else []
+        return [LeaseUntil(self._lease.until)] if self._lease.grant(number, round_, sender.id) else []
 
     def _on_denial(self, why: Denial, sender: Claim) -> list[Effect]:
         held = self.view.member(sender.id)
@@ -249,7 +254,7 @@ class Council:
         return []
 
     def _on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
-        if message.number != self.view.number + 1 or not self._is_voice(sender.identity):
+        if message.number != self.view.number + 1 or not self._is_voter_run(sender.identity):
             return []
         effects = self.polls.on_answer(message, sender, now)
         decided = self.polls.decided
@@ -258,7 +263,7 @@ class Council:
         before = self.view.members
         installed = self._install(decided, now)
         news = Decided(decided.lineage, self.log.recent())
-        told = {self._roll.address_of(member) for member in (*before, *decided.members) if member.id != self.me.id}
+        told = {self._planner.address_of(member) for member in (*before, *decided.members) if member.id != self.me.id}
         # Send `Decided` first. A new member cannot grant `Renew` before it has the view, which would delay the lease.
         effects += [effect for effect in installed if not isinstance(effect, Send)]
         effects += [Send(address, news) for address in sorted(told)]
@@ -270,19 +275,19 @@ class Council:
             return []
         if message.charter != self._charter:
             return [Send(sender.address, Unfit(message.charter.differs_from(self._charter)))]
-        if not self._roll.is_seated(applicant.identity):
+        if not self._planner.is_in_view(applicant.identity):
             others = [member for member in self.view.members if member.id != applicant.id]
             if not fits_store(applicant, others):
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
         held = self.view.member(applicant.id)
         if held is not None and is_same_process(applicant, held):
             self._evidence.replaced(held.identity, now)
-        is_new = not self._roll.has_applied(applicant.identity, now)
-        may_enter = self._roll.apply(applicant, now)
-        if self._roll.is_seated(applicant.identity) or not may_enter:
+        is_new = not self._planner.has_applied(applicant.identity, now)
+        may_enter = self._planner.apply(applicant, now)
+        if self._planner.is_in_view(applicant.identity) or not may_enter:
             behind = message.number < self.view.number
-            news: list[Effect] = [Send(sender.address, Decided(self.view.lineage, self._for(message.number)))]
-            if not self._roll.is_seated(applicant.identity) and self.log.has_had(applicant.identity):
+            news: list[Effect] = [Send(sender.address, Decided(self.view.lineage, self._views_after(message.number)))]
+            if not self._planner.is_in_view(applicant.identity) and self.log.was_member(applicant.identity):
                 news.append(Send(sender.address, Spent(self.view.lineage, applicant.identity)))
             return news if behind else []
         answer: list[Effect] = [Send(sender.address, self.meet(now, is_reply=True))]
@@ -296,8 +301,8 @@ class Council:
         return any(member.address == address for member in self.view.members)
 
     def _on_release(self, number: int, sender: Claim) -> list[Effect]:
-        if self._roll.is_seated(sender.identity):
-            self._roll.released.add(sender.identity)
+        if self._planner.is_in_view(sender.identity):
+            self._planner.released.add(sender.identity)
         return self._catch_up(number, sender) if number < self.view.number else []
 
     # Views
@@ -306,9 +311,9 @@ class Council:
         """Fetch or send the missing views, given that the sender's latest view is `number`."""
         if number > self.view.number:
             return [Send(sender.address, Fetch(self.view.lineage, self.view.number))]
-        return [Send(sender.address, Decided(self.view.lineage, self._for(number)))]
+        return [Send(sender.address, Decided(self.view.lineage, self._views_after(number)))]
 
-    def _for(self, number: int) -> tuple[View, ...]:
+    def _views_after(self, number: int) -> tuple[View, ...]:
         return self.log.after(number) if number else self.log.recent()
 
     def _learn(self, views: Iterable[View], sender: Claim, now: float, *, is_all: bool = False) -> list[Effect]:
@@ -322,7 +327,7 @@ class Council:
             elif view.number == self.view.number + 1 or not self.is_member:
                 effects += self._install(view, now)
             elif is_all:
-                self.ending = "the others keep no view as old as the one that this node has"
+                self.ending = "this node is too far behind: the other members keep no view as old as its own"
             else:
                 return [*effects, Send(sender.address, Fetch(self.view.lineage, self.view.number))]
         return effects
@@ -341,12 +346,12 @@ class Council:
         was_member = self.is_member
         self.log.append(view)
         self.polls.install(view, now)
-        self._roll.install(now)
+        self._planner.install(now)
         self._evidence.forget({member.identity for member in view.members}, now)
         self._apply_at = now
         self._left &= {member.id for member in view.members}
         if self.is_member:
-            return self._take_seat(now)
+            return self._start_as_member(now)
         ended = self._end_lease(now)
         held = view.member(self.me.id)
         if self._depart_by is not None:
@@ -355,67 +360,67 @@ class Council:
             self.ending = "the others went on without this node"
         return [*ended, *self.polls.persist()]
 
-    def _take_seat(self, now: float) -> list[Effect]:
-        self._tenure.begin(self.view, now)
-        lease = LeaseUntil(self._tenure.until)  # the existing lease stays valid under this view
+    def _start_as_member(self, now: float) -> list[Effect]:
+        self._lease.begin(self.view, now)
+        lease = LeaseUntil(self._lease.until)  # the existing lease stays valid under this view
         return [*self.polls.persist(), InstallView(self.view), lease, *self._renew(now)]
 
     def _end_lease(self, now: float) -> list[Effect]:
-        self._tenure.end(now)
-        return [LeaseUntil(self._tenure.until)]
+        self._lease.end(now)
+        return [LeaseUntil(self._lease.until)]
 
     # Timers
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due at `now`."""
         effects: list[Effect] = []
-        if self._is_beyond_hope(now):
+        if self._has_lost_quorum(now):
             self.ending = "no quorum of the voters is left"
-            self.is_welcome_back = False
+            self.may_rejoin = False
             return effects
-        if now >= self._tenure.renew_at:
+        if now >= self._lease.renew_at:
             effects += self._renew(now)
         if now >= self._apply_at:
-            effects += self._repeat_wishes(now)
+            effects += self._resend_request(now)
         return effects + self.polls.tick(now)
 
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         deadlines = [
             self.polls.next_deadline(),
-            self._roll.next_deadline(now),
+            self._planner.next_deadline(now),
             self._apply_at,
         ]
         if self.is_member:
-            deadlines.append(self._tenure.renew_at)
+            deadlines.append(self._lease.renew_at)
         return min(deadlines)
 
     def _renew(self, now: float) -> list[Effect]:
-        asked = self._tenure.ask(self.view, now)
+        asked = self._lease.ask(self.view, now)
         if not self.is_member or self._depart_by is not None:
             return []
-        return [Send(self._roll.address_of(voter), question) for voter, question in asked]
+        return [Send(self._planner.address_of(voter), request) for voter, request in asked]
 
-    def _repeat_wishes(self, now: float) -> list[Effect]:
+    def _resend_request(self, now: float) -> list[Effect]:
         """Resend `Release` if this node is leaving, or `Apply` if the view lacks its current member record."""
         self._apply_at = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
         view = self.view
         message: Apply | Release
         if self._depart_by is not None:
             self.has_departed = now >= self._depart_by
-            self._roll.released.add(self.me.identity)
+            self._planner.released.add(self.me.identity)
             message = Release(view.lineage, view.number)
         elif view.member(self.me.id) != self.me:
-            self._roll.apply(self.me, now)
+            self._planner.apply(self.me, now)
             message = Apply(view.lineage, view.number, self.me, self._charter)
         else:
             self._apply_at = float("inf")
             return []
-        return [Send(self._roll.address_of(other), message) for other in view.members if other.id != self.me.id]
+        return [Send(self._planner.address_of(other), message) for other in view.members if other.id != self.me.id]
 
-    def _is_beyond_hope(self, now: float) -> bool:
+    def _has_lost_quorum(self, now: float) -> bool:
         """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
-        if self.unserved(now) < 2 * promise_seconds(self._profile):
+        if self.seconds_without_lease(now) < 2 * promise_seconds(self._profile):
             return False
         return not can_ever_decide(self.view, self._evidence.proven, self._left)
 
@@ -424,9 +429,10 @@ class Council:
     def meet(self, now: float, *, is_reply: bool) -> Meet:
         """Return the `Meet` message that describes this lineage to other nodes."""
         view = self.view
-        at = tuple(self._roll.address_of(voter) for voter in voters_of(view))
+        at = tuple(self._planner.address_of(voter) for voter in voters_of(view))
         return Meet(view.lineage, view.number, len(view.members), self.is_serving(now), is_reply, at)
 
-    def _is_voice(self, run: Identity) -> bool:
+    def _is_voter_run(self, run: Identity) -> bool:
         """Return whether the run is a voter of the current view, or a later run of one."""
-        return any(voter.id == run[0] and voter.incarnation <= run[1] for voter in voters_of(self.view))
+        node_id, incarnation = run
+        return any(voter.id == node_id and voter.incarnation <= incarnation for voter in voters_of(self.view))

@@ -82,7 +82,7 @@ class Roll:
         self._applications = {
             node_id: entry
             for node_id, entry in self._applications.items()
-            if entry.member.identity in members or not self._log.has_had(entry.member.identity)
+            if entry.member.identity in members or not self._log.was_member(entry.member.identity)
         }
         self._heard = {who: at for who, at in self._heard.items() if who in members}
 
@@ -120,13 +120,14 @@ class Roll:
 
     def address_of_run(self, who: Identity) -> str:
         """Return the current address of the run's node, or "" if the node is not in the view."""
-        held = self.view.member(who[0])
+        node_id, _ = who
+        held = self.view.member(node_id)
         return self.address_of(held) if held is not None else ""
 
     def has_heard(self, node_id: str, now: float) -> bool:
         """Return whether any run of the node has sent a message recently."""
         since = now - _UNKNOWN_LEASES * self._profile.lease
-        return any(who[0] == node_id and at >= since for who, at in self._heard.items())
+        return any(sender == node_id and at >= since for (sender, _), at in self._heard.items())
 
     def apply(self, member: Member, now: float) -> bool:
         """Store an application if it is admissible; return whether it was stored."""
@@ -136,7 +137,7 @@ class Roll:
             return False
         held = view.member(member.id)
         if held is None or held.incarnation != member.incarnation:
-            if self._log.has_had(member.identity):
+            if self._log.was_member(member.identity):
                 return False
         elif held.key != member.key:
             return False
@@ -146,14 +147,16 @@ class Roll:
 
     def has_applied(self, who: Identity, now: float) -> bool:
         """Return whether the run has an unexpired application."""
-        pending = self._applications.get(who[0])
+        node_id, _ = who
+        pending = self._applications.get(node_id)
         return pending is not None and pending.member.identity == who and now < pending.until
 
     # Derived state
 
-    def is_seated(self, who: Identity) -> bool:
+    def is_in_view(self, who: Identity) -> bool:
         """Return whether the view contains exactly this run."""
-        held = self.view.member(who[0])
+        node_id, _ = who
+        held = self.view.member(node_id)
         return held is not None and held.identity == who
 
     def is_suspect(self, member: Member, now: float) -> bool:
@@ -170,7 +173,7 @@ class Roll:
         fresh = [entry.member for _, entry in sorted(self._applications.items()) if now < entry.until]
         return [member for member in fresh if not self._is_dead(member)]
 
-    def wish(self, gone: Collection[Identity], now: float) -> tuple[Member, ...]:
+    def desired(self, gone: Collection[Identity], now: float) -> tuple[Member, ...]:
         """Return the members that the next view should have, in order of seniority.
 
         Args:
@@ -221,5 +224,5 @@ class Roll:
         stay = {voter.identity for voter in voters_of(view)} & {member.identity for member in kept}
         if not stay:
             return view.members
-        senior = min(stay, key=lambda who: (who[1], who[0]))
-        return tuple(replace(member, leaving=False) if member.identity == senior else member for member in kept)
+        _, senior = min((incarnation, node_id) for node_id, incarnation in stay)
+        return tuple(replace(member, leaving=False) if member.id == senior else member for member in kept)

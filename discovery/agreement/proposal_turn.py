@@ -17,7 +17,7 @@ from ..member import Identity, Member, View
 from .next_view import Roll
 from .quorum import is_quorum, voters_of
 
-__all__ = ["Agenda", "can_ever_decide", "draw_up"]
+__all__ = ["Agenda", "can_ever_decide", "make_proposal"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,20 +34,20 @@ class Agenda:
     """
 
     view: View
-    wish: tuple[Member, ...]
+    desired: tuple[Member, ...]
     is_pressing: bool
     is_departure: bool
     dead: tuple[Identity, ...]
     rank: int | None
 
     @property
-    def is_void(self) -> bool:
+    def is_empty(self) -> bool:
         """Whether this node has nothing to propose, or must not propose."""
-        return self.rank is None or (self.wish == self.view.members and not self.is_pressing)
+        return self.rank is None or (self.desired == self.view.members and not self.is_pressing)
 
 
-def draw_up(
-    roll: Roll,
+def make_proposal(
+    planner: Roll,
     proven: Collection[Identity],
     frozen: Collection[Identity],
     now: float,
@@ -65,33 +65,34 @@ def draw_up(
         needs_view: Whether a next view is required even if the members stay the same.
         me: The voter's own run, which may be later than the run in the view; None if this node does not propose.
     """
-    view = roll.view
-    wish = roll.wish({*proven, *frozen}, now)
+    view = planner.view
+    desired = planner.desired({*proven, *frozen}, now)
     known = {member.identity for member in view.members}
-    wished = {member.identity for member in wish}
+    desired_runs = {member.identity for member in desired}
     return Agenda(
         view,
-        wish,
+        desired,
         is_pressing,
-        is_departure=known - wished <= {*proven, *roll.released} and wished <= known,
+        is_departure=known - desired_runs <= {*proven, *planner.released} and desired_runs <= known,
         dead=tuple(sorted(voter.identity for voter in voters_of(view) if voter.identity in proven)),
-        rank=None if me is None else _rank(roll, proven, now, me),
+        rank=None if me is None else _rank(planner, proven, now, me),
     )
 
 
-def _rank(roll: Roll, proven: Collection[Identity], now: float, me: Identity) -> int | None:
+def _rank(planner: Roll, proven: Collection[Identity], now: float, me: Identity) -> int | None:
     """Return the position of `me` among the reachable voters, or None if they are not a quorum."""
-    back = {member.id: member for member in roll.applicants(now)}
+    my_id, _ = me
+    back = {member.id: member for member in planner.applicants(now)}
     answering: list[Identity] = []
-    for voter in voters_of(roll.view):
+    for voter in voters_of(planner.view):
         again = back.get(voter.id)
-        if voter.id == me[0]:
+        if voter.id == my_id:
             answering.append(me)
-        elif voter.identity not in proven and not roll.is_suspect(voter, now):
+        elif voter.identity not in proven and not planner.is_suspect(voter, now):
             answering.append(voter.identity)
         elif voter.has_record and again is not None and again.incarnation > voter.incarnation:
             answering.append(again.identity)
-    return answering.index(me) if is_quorum(roll.view, answering, proven) else None
+    return answering.index(me) if is_quorum(planner.view, answering, proven) else None
 
 
 def can_ever_decide(view: View, proven: Collection[Identity], left: Collection[str]) -> bool:

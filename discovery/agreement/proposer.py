@@ -54,22 +54,22 @@ class Proposer:
         self._rng = rng
         self._address_of = address_of
         self._attempt: _Attempt | None = None
-        self._wish: tuple[Member, ...] | None = None
+        self._desired: tuple[Member, ...] | None = None
         self._pending_since = 0.0
         self._due: float | None = None
-        self._again_at = 0.0
+        self._retry_at = 0.0
         self._counter = 0
         self.ballots = 0
 
     def reset(self) -> None:
         """Abandon the current ballot and any pending proposal."""
-        self._attempt = self._wish = self._due = None
+        self._attempt = self._desired = self._due = None
 
     def saw(self, ballot: Ballot | None) -> None:
         """Record a ballot, so that this node's next ballot is higher."""
         self._counter = max(self._counter, ballot.counter if ballot is not None else 0)
 
-    def give_way(self, agenda: Agenda, now: float) -> None:
+    def back_off(self, agenda: Agenda, now: float) -> None:
         """Delay this node's next ballot, to let another node's ballot finish."""
         if self._attempt is None and self._due is not None:
             self._due = max(self._due, now + self._pause(1 + (agenda.rank or 0)))
@@ -78,26 +78,26 @@ class Proposer:
 
     def consider(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
         """Start, retry or abandon a ballot, as the proposal requires at `now`."""
-        if agenda.is_void:
+        if agenda.is_empty:
             self.reset()
             return []
         if self._attempt is not None:
             if self._is_outdated(self._attempt, agenda):
                 return self._begin(agenda, me, now)
-            if now >= self._again_at:
-                return self._again(agenda, me, now)
+            if now >= self._retry_at:
+                return self._retry(agenda, me, now)
             return []
         if self._due is None:
             self._pending_since = now
-        if agenda.wish != self._wish or self._due is None:
-            self._wish = agenda.wish
+        if agenda.desired != self._desired or self._due is None:
+            self._desired = agenda.desired
             self._due = self._settled_at(agenda, now)
         return self._begin(agenda, me, now) if now >= self._due else []
 
     def next_deadline(self) -> float:
         """Return when `consider` must be called again at the latest."""
         if self._attempt is not None:
-            return self._again_at
+            return self._retry_at
         return float("inf") if self._due is None else self._due
 
     def _settled_at(self, agenda: Agenda, now: float) -> float:
@@ -119,25 +119,25 @@ class Proposer:
         self._counter += 1
         self.ballots += 1
         self._attempt = _Attempt(Ballot(self._counter, *me), agenda.dead)
-        self._again_at = now + self._pause(1)
+        self._retry_at = now + self._pause(1)
         return self._ask(self._attempt, agenda.view)
 
-    def _again(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
+    def _retry(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
         assert self._attempt is not None
         if self._attempt.is_refused:
             return self._begin(agenda, me, now)
-        self._again_at = now + self._pause(1)
+        self._retry_at = now + self._pause(1)
         return self._ask(self._attempt, agenda.view)
 
     def _ask(self, attempt: _Attempt, view: View) -> list[Effect]:
         """Send the current phase's request to each voter that has not answered it."""
         answered = {node_id for node_id, _ in (attempt.votes if attempt.value is None else attempt.accepted)}
-        question: Prepare | Accept
+        request: Prepare | Accept
         if attempt.value is None:
-            question = Prepare(view.lineage, view.number + 1, attempt.ballot, attempt.dead)
+            request = Prepare(view.lineage, view.number + 1, attempt.ballot, attempt.dead)
         else:
-            question = Accept(view.lineage, view.number + 1, attempt.ballot, attempt.value, attempt.dead)
-        return [Send(self._address_of(voter), question) for voter in voters_of(view) if voter.id not in answered]
+            request = Accept(view.lineage, view.number + 1, attempt.ballot, attempt.value, attempt.dead)
+        return [Send(self._address_of(voter), request) for voter in voters_of(view) if voter.id not in answered]
 
     def on_promised(self, message: Promised, sender: Identity, agenda: Agenda, now: float) -> list[Effect]:
         """Count a promise, and start the second phase once a quorum has promised."""
@@ -150,12 +150,12 @@ class Proposer:
         votes = [vote for vote in attempt.votes.values() if vote is not None]
         if votes:
             attempt.value = max(votes, key=lambda vote: vote.ballot).view
-        elif agenda.is_void:
+        elif agenda.is_empty:
             self.reset()
             return []
         else:
-            attempt.value = replace(agenda.view, number=agenda.view.number + 1, members=agenda.wish)
-        self._again_at = now + self._pause(1)
+            attempt.value = replace(agenda.view, number=agenda.view.number + 1, members=agenda.desired)
+        self._retry_at = now + self._pause(1)
         return self._ask(attempt, agenda.view)
 
     def on_accepted(self, message: Accepted, sender: Identity, view: View) -> View | None:
@@ -172,4 +172,4 @@ class Proposer:
         attempt = self._attempt
         if attempt is not None and attempt.ballot == message.ballot and not attempt.is_refused:
             attempt.is_refused = True
-            self._again_at = now + self._pause(1 + (agenda.rank or 0))
+            self._retry_at = now + self._pause(1 + (agenda.rank or 0))

@@ -30,17 +30,17 @@ VOTERS_MAX = 7
 """Maximum number of voters. More would make decisions slower and hardly any safer."""
 
 
-_asked: tuple[View | None, tuple[Member, ...]] = (None, ())
+_cached: tuple[View | None, tuple[Member, ...]] = (None, ())
 """One-entry cache for `voters_of`, which is called repeatedly with the same view."""
 
 
 def voters_of(view: View) -> tuple[Member, ...]:
     """Return the members that vote on the next view, most senior first."""
-    global _asked
-    known, voters = _asked
+    global _cached
+    known, voters = _cached
     if known is not view:
         voters = tuple([member for member in view.members if not member.leaving][:VOTERS_MAX])
-        _asked = (view, voters)
+        _cached = (view, voters)
     return voters
 
 

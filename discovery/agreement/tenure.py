@@ -12,10 +12,10 @@ from ..profile import Profile
 from .lease import LocalLease
 from .quorum import lease_quorum, voters_of
 
-__all__ = ["Tenure"]
+__all__ = ["LeaseRenewer"]
 
 
-class Tenure:
+class LeaseRenewer:
     """Builds a member's renewal requests, and tracks how long the member has been without a lease.
 
     A round goes to all voters every renewal interval, and immediately after a view change. The request includes the
@@ -39,7 +39,7 @@ class Tenure:
         """Return whether the lease is valid at `now`."""
         return self._lease.is_valid(now)
 
-    def unserved(self, now: float) -> float:
+    def seconds_without_lease(self, now: float) -> float:
         """Return the seconds since this node last held a lease."""
         return max(0.0, now - max(self._unserved_since, self._lease.until))
 

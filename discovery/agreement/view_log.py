@@ -63,7 +63,7 @@ class ViewLog:
         known = self._views.get(view.number)
         return known is not None and known != view
 
-    def has_had(self, identity: Identity) -> bool:
+    def was_member(self, identity: Identity) -> bool:
         """Return whether this run, or a later one of the node, has been a member before."""
         node_id, incarnation = identity
         held = (view.member(node_id) for view in self._views.values())

@@ -68,7 +68,7 @@ class Voter:
         self._promises.clear()
         self._silent_until = now + self._promise
 
-    def take_back(self, written: Record | None) -> None:
+    def roll_back(self, written: Record | None) -> None:
         """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent.
 
         Without this, a voter with a full disk would be sealed by a vote that it cannot send, and would renew no leases.

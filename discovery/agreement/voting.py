@@ -15,10 +15,10 @@ from ..messages.agreement import Accept, Accepted, Alive, Denial, Nack, Prepare,
 from ..messages.claims import Claim
 from ..messages.effects import Effect, Persist, Record, Send
 from ..profile import Profile
-from .death_checks import Objections
-from .death_proofs import Evidence
+from .death_checks import DeathChecks
+from .death_proofs import DeathProofs
 from .next_view import Roll
-from .proposal_turn import Agenda, draw_up
+from .proposal_turn import Agenda, make_proposal
 from .proposer import Proposer
 from .quorum import voters_of
 from .voter import Voter
@@ -29,19 +29,19 @@ __all__ = ["Polls"]
 class Polls:
     """One node's votes and proposals in one lineage."""
 
-    def __init__(self, profile: Profile, rng: random.Random, roll: Roll, evidence: Evidence, now: float) -> None:
+    def __init__(self, profile: Profile, rng: random.Random, planner: Roll, evidence: DeathProofs, now: float) -> None:
         """Start voting on the successor of the planner's current view."""
-        self.voter = Voter(profile, roll.view, now)
-        self.proposer = Proposer(profile, rng, roll.address_of)
+        self.voter = Voter(profile, planner.view, now)
+        self.proposer = Proposer(profile, rng, planner.address_of)
         self.decided: View | None = None
-        self._roll = roll
+        self._planner = planner
         self._evidence = evidence
-        self._objections = Objections(profile)
+        self._death_checks = DeathChecks(profile)
 
     @property
     def is_voter(self) -> bool:
         """Whether the view's voters include this node, under this incarnation or an older one."""
-        return any(voter.id == self._roll.me.id for voter in voters_of(self._roll.view))
+        return any(voter.id == self._planner.me.id for voter in voters_of(self._planner.view))
 
     @property
     def is_pressing(self) -> bool:
@@ -62,37 +62,37 @@ class Polls:
         self.decided = None
         self.voter.install(view, now)
         self.proposer.reset()
-        self._objections.clear()
+        self._death_checks.clear()
 
     def renew(self, who: Identity, now: float) -> Denial | None:
         """Promise to keep a member in the view for one lease; return None, or the reason for refusing."""
-        if who in self._roll.released:
+        if who in self._planner.released:
             return Denial.RELEASED
         return self.voter.renew(who, self._evidence.proven, now)
 
     # Ballots
 
-    def on_question(self, message: Prepare | Accept, sender: Claim, now: float) -> list[Effect]:
+    def on_request(self, message: Prepare | Accept, sender: Claim, now: float) -> list[Effect]:
         """Handle a `Prepare` or `Accept`, first probing any connected run that it lists as dead."""
         self.proposer.saw(message.ballot)
-        if self._roll.me.identity in message.dead:
-            nack = Nack(message.lineage, message.number, message.ballot, None, (self._roll.me.identity,))
+        if self._planner.me.identity in message.dead:
+            nack = Nack(message.lineage, message.number, message.ballot, None, (self._planner.me.identity,))
             return [Send(sender.address, nack)]
-        asked = {who: self._roll.address_of_run(who) for who in message.dead if self._is_doubtful(who)}
+        asked = {who: self._planner.address_of_run(who) for who in message.dead if self._is_doubtful(who)}
         if asked:
-            return self._objections.hold(message, sender.address, asked, now)
+            return self._death_checks.hold(message, sender.address, asked, now)
         return self._answer(message, sender.address, now)
 
     def _answer(self, message: Prepare | Accept, address: str, now: float) -> list[Effect]:
         """Adopt the ballot's uncontested death proofs, and vote."""
         for who in message.dead:
             self._evidence.believe(who, now)
-        if message.ballot.node_id != self._roll.me.id:
-            self.proposer.give_way(self._agenda(now), now)
+        if message.ballot.node_id != self._planner.me.id:
+            self.proposer.back_off(self._agenda(now), now)
         if isinstance(message, Prepare):
-            return self._say(address, self.voter.prepare(message))
+            return self._reply(address, self.voter.prepare(message))
         answer = self.voter.accept(message, address, self._excused(), now)
-        return self._say(address, answer) if answer is not None else []
+        return self._reply(address, answer) if answer is not None else []
 
     def on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
         """Handle a voter's answer, and set `decided` if the answer completes the ballot."""
@@ -103,32 +103,32 @@ class Polls:
                 self._evidence.withdraw(who, now)
             self.proposer.on_nack(message, self._agenda(now), now)
         else:
-            self.decided = self.proposer.on_accepted(message, sender.identity, self._roll.view)
+            self.decided = self.proposer.on_accepted(message, sender.identity, self._planner.view)
         return []
 
     # Death reports
 
     def on_accusation(self, who: Identity, sender: Claim, now: float) -> list[Effect]:
         """Handle a report that a run is dead: object if it is this run, or probe it if it is still connected."""
-        if who == self._roll.me.identity:
-            return [Send(sender.address, Alive(self._roll.view.lineage, who))]
+        if who == self._planner.me.identity:
+            return [Send(sender.address, Alive(self._planner.view.lineage, who))]
         if self._is_doubtful(who):
-            return self._objections.ask(
-                who, self._roll.address_of_run(who), self._roll.view.lineage, sender.address, now
+            return self._death_checks.ask(
+                who, self._planner.address_of_run(who), self._planner.view.lineage, sender.address, now
             )
         return []
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
         """Handle a report that an accused run is alive."""
         self._evidence.withdraw(message.who, now)
-        return self._objections.on_alive(message, now)
+        return self._death_checks.on_alive(message, now)
 
     def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
         """Report members as dead to all other voters, including accused voters, so that they can object."""
-        lineage = self._roll.view.lineage
-        to = [voter for voter in voters_of(self._roll.view) if voter.id != self._roll.me.id]
-        seated = [who for who in accused if self._roll.is_seated(who)]
-        return [Send(self._roll.address_of(voter), Proof(lineage, who)) for who in seated for voter in to]
+        lineage = self._planner.view.lineage
+        to = [voter for voter in voters_of(self._planner.view) if voter.id != self._planner.me.id]
+        in_view = [who for who in accused if self._planner.is_in_view(who)]
+        return [Send(self._planner.address_of(voter), Proof(lineage, who)) for who in in_view for voter in to]
 
     # Timers
 
@@ -138,38 +138,38 @@ class Polls:
         held = self.voter.due(self._excused(), now)
         if held is not None:
             effects += self._answer(held.message, held.address, now)
-        for message, address in self._objections.unanswered(now):
+        for message, address in self._death_checks.unanswered(now):
             effects += self._answer(message, address, now)
         return effects + self.consider(now)
 
     def next_deadline(self) -> float:
         """Return when `tick` must be called again at the latest."""
         waiting = self.voter.next_deadline(self._excused()) if self.voter.is_holding else float("inf")
-        return min(waiting, self._objections.next_deadline(), self.proposer.next_deadline())
+        return min(waiting, self._death_checks.next_deadline(), self.proposer.next_deadline())
 
     def consider(self, now: float) -> list[Effect]:
         """Recompute the proposal, and start or retry a ballot if one is due."""
-        return self.proposer.consider(self._agenda(now), self._roll.me.identity, now)
+        return self.proposer.consider(self._agenda(now), self._planner.me.identity, now)
 
     def _agenda(self, now: float) -> Agenda:
-        return draw_up(
-            self._roll,
+        return make_proposal(
+            self._planner,
             self._evidence.proven,
             self.voter.frozen,
             now,
             is_pressing=self.is_pressing,
-            me=self._roll.me.identity if self.is_voter else None,
+            me=self._planner.me.identity if self.is_voter else None,
         )
 
     # Helpers
 
     def persist(self, then: tuple[Send, ...] = ()) -> list[Effect]:
         """Return effects that store the voter record, if this node keeps one, and afterwards send `then`."""
-        if not self._roll.me.has_record:
+        if not self._planner.me.has_record:
             return list(then)
-        return [Persist(self.voter.record(self._roll.me.incarnation), then)]
+        return [Persist(self.voter.record(self._planner.me.incarnation), then)]
 
-    def _say(self, address: str, answer: Promised | Accepted | Nack) -> list[Effect]:
+    def _reply(self, address: str, answer: Promised | Accepted | Nack) -> list[Effect]:
         """Send a promise or vote once it is on disk. A `Nack` commits to nothing and is sent at once."""
         send = Send(address, answer)
         return [send] if isinstance(answer, Nack) else self.persist((send,))
@@ -179,4 +179,4 @@ class Polls:
         return self._evidence.is_connected(who) and who not in self._evidence.proven
 
     def _excused(self) -> set[Identity]:
-        return {*self._evidence.proven, *self._roll.released}
+        return {*self._evidence.proven, *self._planner.released}

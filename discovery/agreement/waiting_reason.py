@@ -13,7 +13,7 @@ from ringcast.values import dataclass
 
 from ..member import Member, View
 
-__all__ = ["Outlook", "Patience", "who"]
+__all__ = ["Outlook", "Patience", "format_members"]
 
 _REPEATED_AFTER = 600.0
 """Seconds before the same reason is logged again, so that it stays near the end of the log."""
@@ -36,7 +36,7 @@ class Outlook:
     waits_for: str = ""
 
 
-def who(members: Iterable[Member]) -> str:
+def format_members(members: Iterable[Member]) -> str:
     """Format members as a comma-separated list of ``id (address)``."""
     return ", ".join(f"{member.id} ({member.address})" for member in members)
 
@@ -49,19 +49,19 @@ class Patience:
         self._seconds = seconds
         self._since: float | None = None
         self._lineage = ""
-        self._told = ""
-        self._told_at = float("-inf")
+        self._logged = ""
+        self._logged_at = float("-inf")
 
     def word(self, outlook: Outlook, now: float) -> str:
         """Return the reason to log now, or "" if none is due."""
         what = outlook.waits_for
         if not what:
-            self._since, self._told = None, ""
+            self._since, self._logged = None, ""
             return ""
         if self._since is None or outlook.view.lineage != self._lineage:
             self._since, self._lineage = now, outlook.view.lineage
-        pause = _REPEATED_AFTER if what == self._told else _CHANGED_AFTER if self._told else 0.0
-        if now < self._since + self._seconds or now < self._told_at + pause:
+        pause = _REPEATED_AFTER if what == self._logged else _CHANGED_AFTER if self._logged else 0.0
+        if now < self._since + self._seconds or now < self._logged_at + pause:
             return ""
-        self._told, self._told_at = what, now
+        self._logged, self._logged_at = what, now
         return what

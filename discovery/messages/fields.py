@@ -100,7 +100,7 @@ def number_of(value: object) -> int:
 def flag_of(value: object) -> bool:
     """Validate a bool."""
     if not isinstance(value, bool):
-        raise ValueError("not a truth value")
+        raise ValueError("not a bool")
     return value
 
 
@@ -114,7 +114,7 @@ def key_of(value: object) -> bytes:
 def text_of(value: object, most: int = TEXT_MAX) -> str:
     """Validate a string of at most `most` characters."""
     if not isinstance(value, str) or len(value) > most:
-        raise ValueError("not a text, or a long one")
+        raise ValueError("not a string, or too long")
     return value
 
 
@@ -130,5 +130,5 @@ def address_of(value: object) -> str:
     """Validate a ``host:port`` address with a non-zero port."""
     text = text_of(value, ADDRESS_MAX)
     if split_address(text)[1] == 0:
-        raise ValueError("nobody can be dialled at port 0")
+        raise ValueError("cannot connect to port 0")
     return text

@@ -25,7 +25,7 @@ from ..member import Member, View
 from .ring import SCHEME, VNODES, Ring
 from .table import PARTITIONS
 
-TRAVELLERS = "@"
+BY_VALUE = "@"
 """The name of the by-value group that requires no labels, and the prefix of all other by-value groups."""
 
 Wanted = tuple[tuple[str, str], ...]
@@ -57,9 +57,9 @@ def digest_of(split_brain: str) -> str:
     return hashlib.sha256(f"{PARTITIONS} {VNODES} {SCHEME} {split_brain}".encode()).hexdigest()
 
 
-def travellers(wanted: Wanted) -> str:
+def by_value_group(wanted: Wanted) -> str:
     """Return the name of the by-value group that requires these labels."""
-    return TRAVELLERS + ",".join(f"{name}={value}" for name, value in wanted)
+    return BY_VALUE + ",".join(f"{name}={value}" for name, value in wanted)
 
 
 class Groups:
@@ -74,11 +74,11 @@ class Groups:
         self.changed: Callable[[], None] = _ignore
         """Called when a group is added, possibly before the first view."""
         self.quorum = quorum
-        self._wanted: Mapping[str, Wanted] = {TRAVELLERS: ()}  # copy on write: two threads read it
+        self._wanted: Mapping[str, Wanted] = {BY_VALUE: ()}  # copy on write: two threads read it
 
     def learn(self, wanted: Wanted) -> str:
         """Register the by-value group for these labels and return its name. Call on the actor event loop."""
-        name = travellers(wanted)
+        name = by_value_group(wanted)
         if name not in self._wanted:
             self._wanted = {**self._wanted, name: wanted}
             self.changed()

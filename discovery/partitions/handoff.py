@@ -117,7 +117,7 @@ class Handoff:
         self._me: Identity | None = None
         self._view: View | None = None
         self._mine: Mapping[str, int] = {}
-        self._words: dict[Identity, Drained] = {}
+        self._reports: dict[Identity, Drained] = {}
         self._seen: dict[Identity, int] = {}
         self._excused: frozenset[Identity] = frozenset()
         self._seq = 0
@@ -142,19 +142,20 @@ class Handoff:
         """Install a view that includes this member, or recompute its partitions under the same view."""
         if me != self._me or self._view is None or view.lineage != self._view.lineage:
             # Keep reports that reached a joining node before its first view, to avoid waiting for their retry.
-            words = {who: word for who, word in self._words.items() if word.lineage == view.lineage}
+            reports = {who: report for who, report in self._reports.items() if report.lineage == view.lineage}
             self.fence()
-            self._me, self._words = me, words
+            self._me, self._reports = me, reports
         self._view = view
         named = {member.identity for member in view.members}
-        self._words = {who: word for who, word in self._words.items() if who in named}
-        self._mine = self._shares_of(view, me[0])
+        self._reports = {who: report for who, report in self._reports.items() if who in named}
+        node_id, _ = me
+        self._mine = self._shares_of(view, node_id)
         for name in sorted({*self.shares, *self._mine}):
-            self._take_over(name, view.number)
+            self._apply_view(name, view.number)
         self._settle()
         return [*self._announce(now), *self._open()]
 
-    def _take_over(self, name: str, number: int) -> None:
+    def _apply_view(self, name: str, number: int) -> None:
         """Apply `ON_VIEW` to all partitions of a class."""
         share = self.shares.get(name)
         if share is None:
@@ -171,7 +172,7 @@ class Handoff:
         for share in self.shares.values():  # clear in place: other objects hold references
             share.open = share.opening = share.draining = 0
         self._me = self._view = None
-        self._words.clear()
+        self._reports.clear()
         self._seen.clear()
         self._excused = frozenset()
         self._repeat_at = float("inf")
@@ -204,16 +205,17 @@ class Handoff:
     def receive(self, message: Drained | DrainedSeen, sender: Identity) -> list[HandoffEffect]:
         """Handle another member's report or acknowledgement."""
         view = self._view
-        member = view.member(sender[0]) if view is not None else None
+        node_id, _ = sender
+        member = view.member(node_id) if view is not None else None
         if isinstance(message, DrainedSeen):
             if message.who == self._me:
                 self._seen[sender] = max(message.seq, self._seen.get(sender, 0))
             return []
         if view is not None and message.lineage != view.lineage:
             return []
-        known = self._words.get(sender)
+        known = self._reports.get(sender)
         if known is None or message.seq > known.seq:
-            self._words[sender] = message
+            self._reports[sender] = message
         if member is None or member.identity != sender:
             # The sender has a newer view. Its report is kept for when this member installs that view.
             return []
@@ -236,12 +238,12 @@ class Handoff:
         return self._tell(now)
 
     def _tell(self, now: float) -> list[HandoffEffect]:
-        assert self._view is not None, "who has no view has nothing to tell"
-        word = Drained(self._view.lineage, self._view.number, self._seq, self.held)
-        deaf = [member for member in self._others() if self._seen.get(member.identity, 0) < self._seq]
+        assert self._view is not None, "a report requires a view"
+        report = Drained(self._view.lineage, self._view.number, self._seq, self.held)
+        unacknowledged = [member for member in self._others() if self._seen.get(member.identity, 0) < self._seq]
         again = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
-        self._repeat_at = again if deaf else float("inf")
-        return [Tell(member, word) for member in deaf]
+        self._repeat_at = again if unacknowledged else float("inf")
+        return [Tell(member, report) for member in unacknowledged]
 
     def _others(self) -> Iterator[Member]:
         members = self._view.members if self._view is not None else ()
@@ -266,8 +268,8 @@ class Handoff:
         assert self._view is not None, "without a view nothing opens"
         waiting = 0
         for member in self._others():
-            word = self._words.get(member.identity)
-            if word is None or word.number < self._view.number:
+            report = self._reports.get(member.identity)
+            if report is None or report.number < self._view.number:
                 return _ALL
-            waiting |= word.held
+            waiting |= report.held
         return waiting

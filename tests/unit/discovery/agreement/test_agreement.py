@@ -12,7 +12,7 @@ import pytest
 from ringcast.discovery.agreement.agreement import Agreement, new_lineage
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import promise_seconds
-from ringcast.discovery.agreement.lineage import Council
+from ringcast.discovery.agreement.lineage import LineageState
 from ringcast.discovery.member import Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.messages.agreement import (
     Accept,
@@ -80,7 +80,7 @@ class Bench:
         self.core = Agreement(me, LOCAL, random.Random(1), NOW, founding=founding, record=record)
 
     @property
-    def council(self) -> Council:
+    def council(self) -> LineageState:
         assert self.core.council is not None
         return self.core.council
 
@@ -293,7 +293,7 @@ def test_a_silent_member_is_left_out_after_its_lease() -> None:
     promised = bench.hear(B, Promised(X, 6, ballot, None))
     asked = [effect.message for effect in of(Send, promised) if isinstance(effect.message, Accept)]
     six = view(6, ME, B)
-    assert {question.view for question in asked} == {six}
+    assert {request.view for request in asked} == {six}
     # The promise from the member's last renewal has expired by now.
     effects = bench.hear(B, Accepted(X, 6, ballot))
     assert of(InstallView, effects) == [InstallView(six)]
@@ -469,8 +469,8 @@ def test_the_accused_objects_itself() -> None:
     bench = member(B, C)
     assert bench.said(B, Proof(X, ME.identity)) == [("b:1", Alive(X, ME.identity))]
     ballot = Ballot(1, "b", 2)
-    for question in (Prepare(X, 6, ballot, (ME.identity,)), Accept(X, 6, ballot, view(6, B), (ME.identity,))):
-        assert bench.said(B, question) == [("b:1", Nack(X, 6, ballot, None, (ME.identity,)))]
+    for request in (Prepare(X, 6, ballot, (ME.identity,)), Accept(X, 6, ballot, view(6, B), (ME.identity,))):
+        assert bench.said(B, request) == [("b:1", Nack(X, 6, ballot, None, (ME.identity,)))]
     assert bench.said(B, Proof(X, C.identity)) == []
 
 
@@ -488,16 +488,16 @@ def test_who_is_still_connected_is_asked_on_behalf_of_others() -> None:
 
 
 def test_a_ballot_waits_for_the_answer_of_its_dead() -> None:
-    question = Prepare(X, 6, Ballot(1, "b", 2), (C.identity,))
+    request = Prepare(X, 6, Ballot(1, "b", 2), (C.identity,))
     bench = member(B, C)
     bench.core.evidence.connected(C.identity, "c:1")
-    assert bench.said(B, question) == [("c:1", Proof(X, C.identity))]
+    assert bench.said(B, request) == [("c:1", Proof(X, C.identity))]
     assert bench.said(D, Alive(X, D.identity)) == []
-    assert bench.said(C, Alive(X, C.identity)) == [("b:1", Nack(X, 6, question.ballot, None, (C.identity,)))]
+    assert bench.said(C, Alive(X, C.identity)) == [("b:1", Nack(X, 6, request.ballot, None, (C.identity,)))]
     # The probe timed out, so this voter accepts the death.
     bench = member(B, C)
     bench.core.evidence.connected(C.identity, "c:1")
-    bench.hear(B, question)
+    bench.hear(B, request)
     assert [word for _, word in bench.told(LOCAL.probe_timeout + 0.01) if isinstance(word, Promised)] != []
     assert list(bench.core.evidence.proven) == [C.identity]
 

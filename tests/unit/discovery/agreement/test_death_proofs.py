@@ -1,4 +1,4 @@
-from ringcast.discovery.agreement.death_proofs import Evidence
+from ringcast.discovery.agreement.death_proofs import DeathProofs
 from ringcast.discovery.messages.effects import Check
 from ringcast.discovery.profile import LOCAL
 
@@ -8,8 +8,8 @@ AGAIN = ("x", 2)
 AT = "x:1"
 
 
-def ended(*, trusts_refusal: bool = True, by_peer: bool = True) -> Evidence:
-    evidence = Evidence(LOCAL, trusts_refusal=trusts_refusal)
+def ended(*, trusts_refusal: bool = True, by_peer: bool = True) -> DeathProofs:
+    evidence = DeathProofs(LOCAL, trusts_refusal=trusts_refusal)
     evidence.connected(X, AT)
     evidence.ended(X, NOW, by_peer=by_peer)
     return evidence
@@ -31,7 +31,7 @@ def test_an_ended_connection_a_refusal_and_no_objection_are_proof() -> None:
 
 
 def test_a_refusal_alone_is_no_proof_nor_is_a_time_limit() -> None:
-    assert Evidence(LOCAL, trusts_refusal=True).refused(AT, NOW) == []
+    assert DeathProofs(LOCAL, trusts_refusal=True).refused(AT, NOW) == []
     assert ended(by_peer=False).refused(AT, NOW) == []
     assert ended(trusts_refusal=False).refused(AT, NOW) == []
 
@@ -96,7 +96,7 @@ def test_a_new_connection_ends_the_case() -> None:
 
 
 def test_a_newer_run_and_the_word_of_a_proposer_are_proof_without_trust() -> None:
-    evidence = Evidence(LOCAL, trusts_refusal=False)
+    evidence = DeathProofs(LOCAL, trusts_refusal=False)
     evidence.connected(X, AT)
     evidence.replaced(X, NOW)
     evidence.replaced(("y", 1), NOW)

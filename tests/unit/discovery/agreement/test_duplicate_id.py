@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.duplicate_id import Namesake
-from ringcast.discovery.agreement.id_conflicts import Contests
+from ringcast.discovery.agreement.duplicate_id import DuplicateId
+from ringcast.discovery.agreement.id_conflicts import IdConflicts
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Meet, Unfit
 from ringcast.discovery.messages.claims import Claim
@@ -42,7 +42,7 @@ def meet(size: int, *, is_serving: bool = True) -> Meet:
 def test_who_serves_more_or_for_longer_stays_and_who_does_not_serve_waits_a_while(
     other: Claim, theirs: Meet | None, mine: Meet | None, at_once: bool, in_the_end: bool
 ) -> None:
-    one = Namesake(LOCAL)
+    one = DuplicateId(LOCAL)
     assert not one.outranks(ME, mine, NOW)
     assert one.hear(other, theirs, NOW)
     assert one.outranks(ME, mine, NOW) == at_once
@@ -53,7 +53,7 @@ def test_who_serves_more_or_for_longer_stays_and_who_does_not_serve_waits_a_whil
 def test_of_two_copies_of_a_whole_cluster_one_stays_as_a_whole() -> None:
     theirs, mine = (replace(meet(3), voters=voters) for voters in (("a:1", "b:1"), ("c:1", "d:1")))
     for other in (OLDER, LATER):
-        one = Namesake(LOCAL)
+        one = DuplicateId(LOCAL)
         one.hear(other, theirs, NOW)
         assert one.outranks(ME, mine, NOW)
         one.hear(other, mine, NOW)
@@ -61,7 +61,7 @@ def test_of_two_copies_of_a_whole_cluster_one_stays_as_a_whole() -> None:
 
 
 def test_the_other_is_asked_as_long_as_it_answers() -> None:
-    one = Namesake(LOCAL)
+    one = DuplicateId(LOCAL)
     assert one.next_deadline() == float("inf")
     assert one.tick(NOW) == []
     one.hear(OLDER, meet(3), NOW)
@@ -74,44 +74,44 @@ def test_the_other_is_asked_as_long_as_it_answers() -> None:
 
 
 def test_a_run_of_which_others_tell_is_asked_before_it_is_believed_to_be_over() -> None:
-    one = Namesake(LOCAL)
-    assert one.unfounded(NOW) is None
-    one.hear_of(LATER, NOW)
-    one.hear_of(replace(LATER, incarnation=5), NOW + 1)
+    one = DuplicateId(LOCAL)
+    assert one.pop_unanswered(NOW) is None
+    one.on_report(LATER, NOW)
+    one.on_report(replace(LATER, incarnation=5), NOW + 1)
     assert one.tick(NOW) == [Send("m:6", Exchange(True))]
-    assert one.unfounded(NOW + PATIENCE - 0.1) is None
+    assert one.pop_unanswered(NOW + PATIENCE - 0.1) is None
     one.hear(LATER, None, NOW + 1)
-    assert one.unfounded(NOW + PATIENCE) is None
-    assert one.unfounded(NOW + 1 + PATIENCE) == LATER
-    assert one.unfounded(NOW + 1 + PATIENCE) is None
+    assert one.pop_unanswered(NOW + PATIENCE) is None
+    assert one.pop_unanswered(NOW + 1 + PATIENCE) == LATER
+    assert one.pop_unanswered(NOW + 1 + PATIENCE) is None
 
 
 def test_a_third_node_shows_whom_it_refuses_where_the_member_is_and_says_so_once_that_is_certain() -> None:
-    contests = Contests(LOCAL)
+    conflicts = IdConflicts(LOCAL)
     held = Member("m", "m:5", {}, 5)
     shown = Send("m:6", Exchange(False), (ME,))
-    assert contests.refuse(replace(ME, address="m:9"), held, NOW) == []
-    assert contests.refuse(LATER, held, NOW) == [shown, Check("m:5")]
-    assert contests.refuse(LATER, held, NOW) == []
-    assert contests.is_refused(LATER.identity, NOW)
-    assert not contests.is_refused(held.identity, NOW)
-    contests.heard(LATER.identity, NOW + PATIENCE)
-    assert contests.refuse(LATER, held, NOW + PATIENCE) == [shown, Check("m:5")]
-    contests.heard(held.identity, NOW + PATIENCE)
-    *_, told = contests.refuse(LATER, held, NOW + PATIENCE + LOCAL.lease)
+    assert conflicts.refuse(replace(ME, address="m:9"), held, NOW) == []
+    assert conflicts.refuse(LATER, held, NOW) == [shown, Check("m:5")]
+    assert conflicts.refuse(LATER, held, NOW) == []
+    assert conflicts.is_refused(LATER.identity, NOW)
+    assert not conflicts.is_refused(held.identity, NOW)
+    conflicts.heard(LATER.identity, NOW + PATIENCE)
+    assert conflicts.refuse(LATER, held, NOW + PATIENCE) == [shown, Check("m:5")]
+    conflicts.heard(held.identity, NOW + PATIENCE)
+    *_, told = conflicts.refuse(LATER, held, NOW + PATIENCE + LOCAL.lease)
     assert isinstance(told, Send)
     assert isinstance(told.message, Unfit)
     assert "data_dir" in told.message.why
-    contests.settle(held.identity)
-    contests.settle(LATER.identity)
-    assert not contests.is_refused(LATER.identity, NOW + PATIENCE)
+    conflicts.settle(held.identity)
+    conflicts.settle(LATER.identity)
+    assert not conflicts.is_refused(LATER.identity, NOW + PATIENCE)
     # A claim by an older run needs no reconnection to the member, which is the later run.
-    assert contests.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
+    assert conflicts.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
 
 
 def test_contests_are_not_kept_without_end() -> None:
-    contests = Contests(LOCAL)
+    conflicts = IdConflicts(LOCAL)
     for number in range(101):
-        contests.refuse(Claim(f"n{number}", "x:1", 6), Member(f"n{number}", "y:1", {}, 5), NOW)
-    assert not contests.is_refused(("n0", 6), NOW)
-    assert contests.is_refused(("n100", 6), NOW)
+        conflicts.refuse(Claim(f"n{number}", "x:1", 6), Member(f"n{number}", "y:1", {}, 5), NOW)
+    assert not conflicts.is_refused(("n0", 6), NOW)
+    assert conflicts.is_refused(("n100", 6), NOW)

@@ -1,6 +1,6 @@
 import random
 
-from ringcast.discovery.agreement.joining import Applicant, Founding
+from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import AgreementMessage, Apply, Charter, Hello, Meet
 from ringcast.discovery.messages.claims import Claim
@@ -17,9 +17,9 @@ B = Claim("b", "b:1", 6)
 Z = Claim("z", "z:1", 6)
 
 
-def applicant(founding: Founding | None = None, me: Member = ME) -> Applicant:
-    made = Applicant(me, LOCAL, random.Random(1), founding or Founding(), Charter(), NOW)
-    made.meet_peers(["a:1", "z:1"], NOW)
+def applicant(founding: Founding | None = None, me: Member = ME) -> Joiner:
+    made = Joiner(me, LOCAL, random.Random(1), founding or Founding(), Charter(), NOW)
+    made.set_peers(["a:1", "z:1"], NOW)
     return made
 
 
@@ -40,9 +40,9 @@ def test_it_greets_all_whom_it_hears_of_again_and_again() -> None:
     assert said(made.tick(NOW)) == [("a:1", hello(ME, "m")), ("z:1", hello(ME, "m"))]
     assert made.tick(NOW) == []
     assert NOW + 0.75 * LOCAL.retry <= made.next_deadline() <= NOW + 1.5 * LOCAL.retry
-    made.meet_peers(["a:1"], NOW)
+    made.set_peers(["a:1"], NOW)
     assert made.tick(NOW) == []
-    made.meet_peers(["a:1", "b:1"], NOW)
+    made.set_peers(["a:1", "b:1"], NOW)
     assert [address for address, _ in said(made.tick(NOW))] == ["a:1", "b:1"]
 
 
@@ -119,7 +119,7 @@ def test_a_lineage_that_falls_silent_is_given_up() -> None:
 
 def test_a_lineage_that_more_than_half_of_its_voters_have_left_is_given_up() -> None:
     made = applicant()
-    made.aim("x", ("a:1", "b:1", "y:1", "z:1"), NOW)
+    made.set_target("x", ("a:1", "b:1", "y:1", "z:1"), NOW)
     for gone in (A, Claim("c", "c:1", 6), B, B):
         made.on_left(gone, NOW)
     assert made.lineage == "x"  # half of them could decide, with a proof
@@ -132,7 +132,7 @@ def test_a_lineage_that_more_than_half_of_its_voters_have_left_is_given_up() -> 
 
 def test_who_applies_has_no_vote_in_that_lineage() -> None:
     made = applicant()
-    made.aim("x", ("a:1", "m:1"), NOW)
+    made.set_target("x", ("a:1", "m:1"), NOW)
     made.on_left(A, NOW)
     assert made.lineage is None
 

@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from ringcast.discovery.agreement.lease import LocalLease, promise_seconds
-from ringcast.discovery.agreement.tenure import Tenure
+from ringcast.discovery.agreement.tenure import LeaseRenewer
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.profile import LAN, LOCAL, WAN, Profile
 
@@ -59,25 +59,25 @@ def test_only_the_last_rounds_are_kept() -> None:
 
 
 def test_the_view_is_sent_to_those_who_have_not_answered_under_it() -> None:
-    tenure = Tenure(LOCAL, 10.0)
-    tenure.begin(VIEW, 10.0)
-    assert {ask.views for _, ask in tenure.ask(VIEW, 10.0)} == {(VIEW,)}
-    assert not tenure.grant(3, 1, "a")
-    assert [ask.views for _, ask in tenure.ask(VIEW, 10.2)] == [(), (VIEW,), (VIEW,)]
-    assert tenure.renew_at == 10.2 + LOCAL.renewal
+    renewer = LeaseRenewer(LOCAL, 10.0)
+    renewer.begin(VIEW, 10.0)
+    assert {ask.views for _, ask in renewer.ask(VIEW, 10.0)} == {(VIEW,)}
+    assert not renewer.grant(3, 1, "a")
+    assert [ask.views for _, ask in renewer.ask(VIEW, 10.2)] == [(), (VIEW,), (VIEW,)]
+    assert renewer.renew_at == 10.2 + LOCAL.renewal
 
 
 def test_it_knows_for_how_long_it_has_not_served() -> None:
-    tenure = Tenure(LOCAL, 10.0)
-    tenure.begin(VIEW, 10.0)
-    assert tenure.unserved(12.0) == 2.0
-    tenure.ask(VIEW, 12.0)
-    tenure.grant(3, 1, "a")
-    assert tenure.grant(3, 1, "b")
-    assert tenure.is_serving(12.5)
-    assert tenure.unserved(12.5) == 0.0
-    assert tenure.unserved(14.0) == 1.0
-    tenure.begin(VIEW, 12.5)
-    assert tenure.unserved(14.0) == 1.0
-    tenure.end(12.5)
-    assert tenure.unserved(14.0) == 1.5
+    renewer = LeaseRenewer(LOCAL, 10.0)
+    renewer.begin(VIEW, 10.0)
+    assert renewer.seconds_without_lease(12.0) == 2.0
+    renewer.ask(VIEW, 12.0)
+    renewer.grant(3, 1, "a")
+    assert renewer.grant(3, 1, "b")
+    assert renewer.is_serving(12.5)
+    assert renewer.seconds_without_lease(12.5) == 0.0
+    assert renewer.seconds_without_lease(14.0) == 1.0
+    renewer.begin(VIEW, 12.5)
+    assert renewer.seconds_without_lease(14.0) == 1.0
+    renewer.end(12.5)
+    assert renewer.seconds_without_lease(14.0) == 1.5

@@ -63,16 +63,16 @@ def test_a_wish_settles_before_a_ballot_begins() -> None:
     bench.consider()
     assert bench.proposer.next_deadline() == NOW + LOCAL.settle
     bench.now += LOCAL.settle / 2
-    bench.consider(replace(AGENDA, wish=(A,)))
+    bench.consider(replace(AGENDA, desired=(A,)))
     assert bench.proposer.next_deadline() == pytest.approx(NOW + 1.5 * LOCAL.settle)
-    assert bench.consider(replace(AGENDA, wish=VIEW.members)) == []
+    assert bench.consider(replace(AGENDA, desired=VIEW.members)) == []
     assert bench.proposer.next_deadline() == float("inf")
 
 
 def test_wishes_that_never_settle_are_put_off_for_a_while_only() -> None:
     bench = Bench()
     for i in range(8):
-        bench.consider(replace(AGENDA, wish=(A,) if i % 2 else (A, B)))
+        bench.consider(replace(AGENDA, desired=(A,) if i % 2 else (A, B)))
         bench.now += LOCAL.settle * 0.8
     assert bench.proposer.ballots == 1
 
@@ -89,30 +89,30 @@ def test_a_quorum_of_promises_leads_to_the_wish_and_a_quorum_of_votes_to_a_decis
     bench = Bench().begun()
     assert bench.promised(A) == []
     asked = bench.promised(B)
-    wished = View("x", 4, (A, B))
-    assert asked == [Accept("x", 4, FIRST, wished, ())] * 3
+    desired_runs = View("x", 4, (A, B))
+    assert asked == [Accept("x", 4, FIRST, desired_runs, ())] * 3
     assert bench.promised(C) == []
     assert bench.accepted(A) is None
-    assert bench.accepted(C) == wished
+    assert bench.accepted(C) == desired_runs
 
 
 def test_the_vote_of_the_highest_ballot_is_taken_over() -> None:
     bench = Bench().begun()
     older, newer = View("x", 4, (A,)), View("x", 4, (B,))
     bench.promised(A, Vote(Ballot(0, "b", 0), older))
-    [question, *_] = bench.promised(B, Vote(Ballot(0, "c", 0), newer))
-    assert isinstance(question, Accept)
-    assert question.view == newer
+    [request, *_] = bench.promised(B, Vote(Ballot(0, "c", 0), newer))
+    assert isinstance(request, Accept)
+    assert request.view == newer
 
 
 def test_what_nobody_wishes_any_more_is_given_up_after_the_promises() -> None:
     bench = Bench().begun()
     bench.promised(A)
-    assert bench.promised(B, agenda=replace(AGENDA, wish=VIEW.members)) == []
+    assert bench.promised(B, agenda=replace(AGENDA, desired=VIEW.members)) == []
     assert bench.proposer.next_deadline() == float("inf")
     # But not if there has to be another view.
     bench = Bench().begun()
-    pressing = replace(AGENDA, wish=VIEW.members, is_pressing=True)
+    pressing = replace(AGENDA, desired=VIEW.members, is_pressing=True)
     bench.promised(A)
     assert bench.promised(B, agenda=pressing) == [Accept("x", 4, FIRST, View("x", 4, VIEW.members), ())] * 3
 
@@ -155,12 +155,12 @@ def test_proof_that_comes_later_is_of_no_use_to_a_ballot() -> None:
 
 def test_it_leaves_time_to_another_proposer() -> None:
     bench = Bench()
-    bench.proposer.give_way(AGENDA, NOW)
+    bench.proposer.back_off(AGENDA, NOW)
     assert bench.proposer.next_deadline() == float("inf")
     bench.consider()
-    bench.proposer.give_way(AGENDA, NOW + LOCAL.settle)
+    bench.proposer.back_off(AGENDA, NOW + LOCAL.settle)
     assert bench.proposer.next_deadline() >= NOW + LOCAL.settle + 0.75 * LOCAL.retry
     begun = Bench().begun()
     due = begun.proposer.next_deadline()
-    begun.proposer.give_way(AGENDA, begun.now)
+    begun.proposer.back_off(AGENDA, begun.now)
     assert begun.proposer.next_deadline() == due

@@ -34,10 +34,10 @@ def test_it_finds_forks() -> None:
 
 def test_it_knows_who_has_been_a_member() -> None:
     log = ViewLog([view(1, A, B), view(2, A)])
-    assert log.has_had(B.identity)
-    assert log.has_had(("b", 1))
-    assert not log.has_had(("b", 3))
-    assert not log.has_had(("c", 1))
+    assert log.was_member(B.identity)
+    assert log.was_member(("b", 1))
+    assert not log.was_member(("b", 3))
+    assert not log.was_member(("c", 1))
 
 
 def test_digests_differ_where_views_do() -> None:

@@ -110,18 +110,18 @@ def test_a_vote_that_could_not_be_written_seals_and_freezes_nobody() -> None:
     written = voter.record(7)
     assert voter.accept(accept(1, WITHOUT_C), "a:1", {C.identity}, NOW) is not None
     assert voter.renew(A.identity, (), NOW) is Denial.SEALED
-    voter.take_back(written)
+    voter.roll_back(written)
     assert [voter.renew(who.identity, (), NOW) for who in (A, C)] == [None, None]
     assert voter.record(7) == written
     # A stored vote survives the rollback, and so does the freeze of a held ballot.
     assert voter.accept(accept(2), "a:1", (), NOW) == Accepted("x", 4, ballot(2))
     written = voter.record(7)
     assert voter.accept(accept(3, WITHOUT_C), "a:1", (), NOW) is None
-    voter.take_back(written)
+    voter.roll_back(written)
     assert voter.record(7) == written
     assert voter.frozen == {C.identity}
     # A record of an earlier view holds no vote under this one.
-    voter.take_back(Record(7, View("x", 2, (A,)), ballot(9)))
+    voter.roll_back(Record(7, View("x", 2, (A,)), ballot(9)))
     assert (voter.promised, voter.is_sealed) == (None, False)
-    voter.take_back(None)
+    voter.roll_back(None)
     assert not voter.is_sealed

@@ -69,7 +69,7 @@ def test_who_serves_waits_for_nothing() -> None:
     [
         (Founding(is_allowed=False), "bootstrap='join'"),
         (Founding(expect=5), "publishNotReadyAddresses"),
-        (Founding(), "word of others"),
+        (Founding(), "replies from other nodes"),
     ],
 )
 def test_who_is_in_no_view_says_what_would_bring_it_into_one(founding: Founding, word: str) -> None:

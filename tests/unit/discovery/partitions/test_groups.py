@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.partitions.groups import Groups, digest_of, owners_of, share_of, travellers
+from ringcast.discovery.partitions.groups import Groups, by_value_group, digest_of, owners_of, share_of
 from ringcast.discovery.partitions.ring import Ring
 from ringcast.discovery.partitions.table import PARTITIONS, bits_of
 
@@ -43,7 +43,7 @@ def test_classes_that_travel_have_a_share_for_each_wish_of_labels() -> None:
     assert groups.hosts(seen) == {"@": ("a", "b")}
     assert groups.learn(()) == "@"
     assert changes == []
-    assert groups.learn((("gpu", "1"),)) == travellers((("gpu", "1"),)) == "@gpu=1"
+    assert groups.learn((("gpu", "1"),)) == by_value_group((("gpu", "1"),)) == "@gpu=1"
     assert groups.learn((("gpu", "1"),)) == "@gpu=1"
     assert changes == ["changed"]
     assert groups.hosts(seen) == {"@": ("a", "b"), "@gpu=1": ("b",)}
