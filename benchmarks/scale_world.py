@@ -76,7 +76,7 @@ class Counted(Network):
             self.perform(host, one.receive(news, self.now, by_tcp=True))
             one._swim._queue = GossipQueue()
             entered = one._agreement._enter((view,), self.now)
-            self.perform(host, one._digest(one._agreement._conclude(entered, self.now), self.now))
+            self.perform(host, one._route(one._agreement._conclude(entered, self.now), self.now))
             self._wake(host)
         for host in hosts:
             for other in hosts:

@@ -21,7 +21,7 @@ from ringcast.logger import get_logger
 from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
 from .address import is_wildcard, split_address
-from .agreement.waiting_reason import Outlook, Patience
+from .agreement.waiting_reason import LogThrottle, WaitingReason
 from .lease_gate import boot_time
 from .member import Member, View
 from .messages.claims import Claim
@@ -131,8 +131,8 @@ class Driver:
         self._due = 0.0
         self._snapshot: dict[str, int | float] = {}
         self._snapshot_at = 0.0
-        self._outlook = Outlook(View("", 0, (me,)))
-        self._patience = Patience(2 * profile.discovery_window + profile.lease)
+        self._waiting_reason = WaitingReason(View("", 0, (me,)))
+        self._log_throttle = LogThrottle(2 * profile.discovery_window + profile.lease)
         self._dial_at = 0.0
         self._next_watch: asyncio.TimerHandle | None = None
         self._is_leaving_for_expiry = False
@@ -199,9 +199,9 @@ class Driver:
         return self._participant.me if self._participant is not None else self._me
 
     @property
-    def outlook(self) -> Outlook:
+    def waiting_reason(self) -> WaitingReason:
         """The known nodes and, if this node is not serving, the reason. Thread-safe."""
-        return self._outlook
+        return self._waiting_reason
 
     def stats(self) -> dict[str, int | float]:
         """Return the latest snapshot of the counters. Thread-safe."""
@@ -271,8 +271,8 @@ class Driver:
         if now >= self._snapshot_at:
             self._snapshot_at = now + _SNAPSHOT_INTERVAL
             self._take_snapshot()
-            self._outlook = self._participant.outlook(now)
-            if awaited := self._patience.word(self._outlook, now):
+            self._waiting_reason = self._participant.waiting_reason(now)
+            if awaited := self._log_throttle.due(self._waiting_reason, now):
                 self._log.warning("this node does not serve yet, or no longer", waits_for=awaited)
         if now >= self._dial_at:
             self._dial_at = now + self._profile.lease

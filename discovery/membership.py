@@ -24,7 +24,7 @@ from ringcast.logger import get_logger, load
 from ..security.trust import Trust
 from .address import is_loopback
 from .agreement.joining import Founding
-from .agreement.waiting_reason import Outlook
+from .agreement.waiting_reason import WaitingReason
 from .driver import Driver
 from .lease_gate import Gate
 from .member import Event, Member, View
@@ -182,10 +182,10 @@ class Membership:
         return self._driver.shares if self._driver is not None else {}
 
     @property
-    def outlook(self) -> Outlook:
+    def waiting_reason(self) -> WaitingReason:
         """The known nodes and, if this node is not serving, the reason. Available once the port is bound."""
         assert self._driver is not None, "nothing is known before start() has bound the port"
-        return self._driver.outlook
+        return self._driver.waiting_reason
 
     def stats(self) -> dict[str, int | float]:
         """Return the membership counters by name. They are at most a quarter of a second old."""

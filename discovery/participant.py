@@ -17,7 +17,7 @@ from .agreement.duplicate_id import DuplicateId
 from .agreement.id_conflicts import IdConflicts
 from .agreement.joining import Founding
 from .agreement.quorum import voters_of
-from .agreement.waiting_reason import Outlook
+from .agreement.waiting_reason import WaitingReason
 from .member import Identity, Member, MemberLost, MemberSuspected, View
 from .messages.agreement import Apply, Charter, Hello, Meet
 from .messages.claims import Claim, Status
@@ -104,9 +104,9 @@ class Participant:
         """The partition table of each class or group."""
         return self._handoff.shares
 
-    def outlook(self, now: float) -> Outlook:
+    def waiting_reason(self, now: float) -> WaitingReason:
         """Return the last known view and, if this node is not serving, the reason."""
-        return self._agreement.outlook(now)
+        return self._agreement.waiting_reason(now)
 
     @property
     def watched(self) -> list[Member]:
@@ -133,7 +133,7 @@ class Participant:
         if dialled is not None:
             self._contacts.answered(dialled, self._is_own(sender))
         if sender.id == self.me.id and not self._is_own(sender):
-            return self._digest(self._on_duplicate(message, sender, now), now) if by_tcp else []
+            return self._route(self._on_duplicate(message, sender, now), now) if by_tcp else []
         if not by_tcp and self._conflicts.is_refused(sender.identity, now):
             return []
         self._conflicts.heard(sender.identity, now)
@@ -143,11 +143,11 @@ class Participant:
             return [Send(sender.address, Exchange(False))] if is_own else []
         if isinstance(message, Exchange):
             self._look_for_duplicates(envelope.claims, now)
-        self._agreement.evidence.heard(sender.identity, now)
+        self._agreement.death_proofs.heard(sender.identity, now)
         effects = self._swim.receive(envelope, now, by_tcp=by_tcp)
         if not isinstance(message, _SWIM_ONLY):
             effects += self._dispatch(message, sender, now)
-        return self._digest(effects, now)
+        return self._route(effects, now)
 
     def objection(self, envelope: Envelope, key: bytes, now: float) -> list[Effect] | None:
         """Check whether a peer that authenticated with `key` may send as the envelope's sender.
@@ -179,11 +179,11 @@ class Participant:
         return [Warn(what, sender.id, sender.address), *answer]
 
     def _has_replaced(self, sender: Claim, held: Member) -> bool:
-        return sender.incarnation > held.incarnation and not self._agreement.evidence.is_connected(held.identity)
+        return sender.incarnation > held.incarnation and not self._agreement.death_proofs.is_connected(held.identity)
 
     def persisted(self, then: Iterable[Send], now: float) -> list[Effect]:
         """Release the messages that waited for a record, now that the record is on disk."""
-        return self._digest([*then], now)
+        return self._route([*then], now)
 
     @property
     def record(self) -> Record:
@@ -193,7 +193,7 @@ class Participant:
     def unwritten(self, written: Record | None, now: float) -> list[Effect]:
         """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent."""
         self._agreement.unwritten(written)
-        return self._digest([], now)
+        return self._route([], now)
 
     # Connection events
 
@@ -201,21 +201,21 @@ class Participant:
         """Handle an outgoing connection that the run `who` has accepted."""
         effects = self._agreement.answered(address, who, now)
         if who != self._who:
-            self._agreement.evidence.connected(who, address)
-        return self._digest(effects, now)
+            self._agreement.death_proofs.connected(who, address)
+        return self._route(effects, now)
 
     def ended(self, who: Identity, now: float, *, by_peer: bool) -> list[Effect]:
         """Handle the end of an outgoing connection. `by_peer` means that the peer or its kernel closed it."""
-        self._agreement.evidence.ended(who, now, by_peer=by_peer)
-        return self._digest([], now)
+        self._agreement.death_proofs.ended(who, now, by_peer=by_peer)
+        return self._route([], now)
 
     def refused(self, address: str, now: float) -> list[Effect]:
         """Handle a refused connection to `address`."""
-        return self._digest([*self._swim.refused(address, now), *self._agreement.refused(address, now)], now)
+        return self._route([*self._swim.refused(address, now), *self._agreement.refused(address, now)], now)
 
     def disconnected(self, identity: Identity, now: float) -> list[Effect]:
         """Handle the loss of an authenticated connection with a run."""
-        return self._digest(self._swim.disconnected(identity, now), now)
+        return self._route(self._swim.disconnected(identity, now), now)
 
     def send_failed(self) -> None:
         """Record that this machine failed to send a datagram."""
@@ -233,26 +233,26 @@ class Participant:
 
     def change(self, me: Member, now: float) -> list[Effect]:
         """Update this node's member record, keeping its incarnation."""
-        return self._digest(self._agreement.change(me, now), now)
+        return self._route(self._agreement.change(me, now), now)
 
     def reshare(self, now: float) -> list[Effect]:
         """Recompute this node's partitions under the current view, after classes were added."""
         view = self.view
         if view is None or self._handoff.is_fenced:
             return []
-        return self._digest(self._handoff.install(view, self._who, now), now)
+        return self._route(self._handoff.install(view, self._who, now), now)
 
     def emptied(self, now: float) -> list[Effect]:
         """Recheck the draining partitions after an activation in one of them has ended."""
-        return self._digest(self._handoff.emptied(now), now)
+        return self._route(self._handoff.emptied(now), now)
 
     def release(self, now: float) -> list[Effect]:
         """Release the lease permanently. All actors on this node must have stopped."""
-        return self._digest(self._agreement.release(now), now)
+        return self._route(self._agreement.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
         """Abandon the lineage and start over; see `Agreement.dissolve`."""
-        return self._digest(self._agreement.dissolve(why, now), now)
+        return self._route(self._agreement.dissolve(why, now), now)
 
     def leave(self, now: float) -> list[Effect]:
         """Announce that this node has left. Do not use the participant afterwards."""
@@ -266,11 +266,11 @@ class Participant:
         """Run the timers that are due at `now`."""
         if self._has_ended:
             return []
-        effects = self._digest([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
-        effects += self._digest(self._swim.tick(now), now)
-        effects += self._digest(self._agreement.tick(now), now)
-        effects += self._digest(self._handoff.tick(now), now)
-        return effects + self._digest(self._contacts.tick(now), now)
+        effects = self._route([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
+        effects += self._route(self._swim.tick(now), now)
+        effects += self._route(self._agreement.tick(now), now)
+        effects += self._route(self._handoff.tick(now), now)
+        return effects + self._route(self._contacts.tick(now), now)
 
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
@@ -287,7 +287,7 @@ class Participant:
     def stats(self) -> dict[str, int | float]:
         """Return the protocol's counters and gauges, by name."""
         claims = self._swim.claims()
-        council = self._agreement.council
+        lineage_state = self._agreement.lineage_state
         return {
             "members_alive": sum(not claim.status.is_final for claim in claims),
             "members_suspect": sum(claim.status is Status.SUSPECT for claim in claims),
@@ -299,8 +299,8 @@ class Participant:
             "keys_refused": self._keys_refused,
             "view_number": self.view.number if self.view else 0,
             "fences": self._agreement.fences,
-            "forks": council.forks if council is not None else 0,
-            "proven_dead": len(self._agreement.evidence.proven),
+            "forks": lineage_state.forks if lineage_state is not None else 0,
+            "proven_dead": len(self._agreement.death_proofs.proven),
         }
 
     # Other processes with this node's id
@@ -351,7 +351,7 @@ class Participant:
         assert not isinstance(message, _SWIM_ONLY), "SWIM messages are handled by the caller"
         return self._agreement.receive(message, sender, now)
 
-    def _digest(self, effects: Sequence[Effect | HandoffEffect], now: float) -> list[Effect]:
+    def _route(self, effects: Sequence[Effect | HandoffEffect], now: float) -> list[Effect]:
         """Route effects between the state machines; return the effects that the driver must carry out."""
         # Update the dead and released runs first, because the hand-off opens partitions without waiting for them.
         excused = self._handoff.excuse(self._agreement.excused)

@@ -57,8 +57,8 @@ from ..messages.effects import (
 from ..profile import Profile
 from .death_proofs import DeathProofs, is_same_process
 from .joining import Founding, Joiner
-from .lineage import Council
-from .waiting_reason import Outlook
+from .lineage import LineageState
+from .waiting_reason import WaitingReason
 
 __all__ = ["Agreement", "new_lineage"]
 
@@ -104,7 +104,7 @@ class Agreement:
         """
         self.me = me
         self.view: View | None = None
-        self.evidence = DeathProofs(profile, trusts_refusal=trusts_refusal)
+        self.death_proofs = DeathProofs(profile, trusts_refusal=trusts_refusal)
         self.fences = 0
         self._profile = profile
         self._rng = rng
@@ -116,12 +116,12 @@ class Agreement:
         self._started_at = now
         self._first_incarnation = me.incarnation
         self._claims: tuple[Claim, ...] = ()
-        self._state: Council | None = None
+        self._state: LineageState | None = None
         self._joiner: Joiner | None = None
         self._meet_at = now
         self._has_departed = False
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
-            self._state = Council(me, profile, rng, [record.view], self.evidence, self._charter, now)
+            self._state = LineageState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
             self._state.restore(record, now)
         else:
             self._start_joining(now)
@@ -136,7 +136,7 @@ class Agreement:
         return self._joiner.lineage if self._joiner is not None else None
 
     @property
-    def council(self) -> Council | None:
+    def lineage_state(self) -> LineageState | None:
         """This node's state in its lineage, or None while it is joining."""
         return self._state
 
@@ -148,24 +148,24 @@ class Agreement:
         """Return a `Meet` reply that describes this node's lineage, or None if it has none."""
         return self._state.meet(now, is_reply=True) if self._state is not None else None
 
-    def outlook(self, now: float) -> Outlook:
+    def waiting_reason(self, now: float) -> WaitingReason:
         """Return the last known view and, if this node is not serving, the reason."""
         if self._state is not None:
-            return self._state.outlook(now)
+            return self._state.waiting_reason(now)
         assert self._joiner is not None, "a node looks for a lineage or has one"
-        return self._joiner.outlook(now)
+        return self._joiner.waiting_reason(now)
 
     @property
     def excused(self) -> frozenset[Identity]:
         """Runs that need not be waited for, because they are proven dead or have released their lease."""
         released = self._state.released if self._state is not None else _NOBODY
-        return released | self.evidence.proven.keys() if self.evidence.proven else released
+        return released | self.death_proofs.proven.keys() if self.death_proofs.proven else released
 
     @property
     def record(self) -> Record:
         """The current state that must survive a restart."""
         if self._state is not None:
-            return self._state.polls.voter.record(self.me.incarnation)
+            return self._state.voting.voter.record(self.me.incarnation)
         return Record(self.me.incarnation)
 
     # Events
@@ -173,7 +173,7 @@ class Agreement:
     def unwritten(self, written: Record | None) -> None:
         """Roll back to `written`, the last record on disk, after a failed write. Later votes were never sent."""
         if self._state is not None:
-            self._state.polls.voter.roll_back(written)
+            self._state.voting.voter.roll_back(written)
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims about all nodes."""
@@ -227,11 +227,11 @@ class Agreement:
 
     def refused(self, address: str, now: float) -> list[Effect]:
         """Handle a refused connection to `address`."""
-        return self._accuse(self.evidence.refused(address, now))
+        return self._accuse(self.death_proofs.refused(address, now))
 
     def answered(self, address: str, by: Identity, now: float) -> list[Effect]:
         """Handle a new connection to `address` that the run `by` accepted."""
-        return self._accuse(self.evidence.answered(address, by, now))
+        return self._accuse(self.death_proofs.answered(address, by, now))
 
     def _accuse(self, accused: list[Identity]) -> list[Effect]:
         return self._state.accuse(accused) if self._state is not None else []
@@ -240,7 +240,7 @@ class Agreement:
         """Handle a message from `sender`, which the transport has authenticated."""
         if self._has_departed:
             return []
-        self.evidence.heard(sender.identity, now)
+        self.death_proofs.heard(sender.identity, now)
         match message:
             case Hello():
                 return self._conclude(self._on_hello(message, sender, now), now)
@@ -268,7 +268,7 @@ class Agreement:
         """Run the timers that are due at `now`."""
         if self._has_departed:
             return []
-        effects = self.evidence.tick(now)
+        effects = self.death_proofs.tick(now)
         if self._joiner is not None:
             effects += self._joiner.tick(now)
             if self._joiner.is_due(now):
@@ -285,9 +285,9 @@ class Agreement:
         if self._has_departed:
             return float("inf")
         if self._joiner is not None:
-            return min(self.evidence.next_deadline(), self._joiner.next_deadline())
+            return min(self.death_proofs.next_deadline(), self._joiner.next_deadline())
         assert self._state is not None, "a node looks for a lineage or has one"
-        return min(self.evidence.next_deadline(), self._state.next_deadline(now), self._meet_at)
+        return min(self.death_proofs.next_deadline(), self._state.next_deadline(now), self._meet_at)
 
     # Entering a lineage
 
@@ -314,7 +314,7 @@ class Agreement:
 
     def _enter(self, views: tuple[View, ...], now: float) -> list[Effect]:
         self._joiner = None
-        self._state = Council(self.me, self._profile, self._rng, views, self.evidence, self._charter, now)
+        self._state = LineageState(self.me, self._profile, self._rng, views, self.death_proofs, self._charter, now)
         self._meet_at = now + self._profile.renewal
         return [*self._state.begin(now), *self._state.believe(self._claims, now)]
 
@@ -328,11 +328,13 @@ class Agreement:
             if isinstance(effect, InstallView):
                 outward += map(Notify, self._changes(effect.view))
                 self.view = effect.view
-        council = self._state
-        if council is not None and (council.has_departed or (council.is_released and council.ending is not None)):
+        lineage_state = self._state
+        if lineage_state is not None and (
+            lineage_state.has_departed or (lineage_state.is_released and lineage_state.ending is not None)
+        ):
             return [*outward, *self._depart()]
-        if council is not None and council.ending is not None:
-            return [*outward, *self._start_over(council.ending, now)]
+        if lineage_state is not None and lineage_state.ending is not None:
+            return [*outward, *self._start_over(lineage_state.ending, now)]
         return outward
 
     def _changes(self, view: View) -> list[Event]:
@@ -389,7 +391,7 @@ class Agreement:
         assert self._state is not None, "a node looks for a lineage or has one"
         held = self._state.view.member(sender.id)
         if held is not None and is_same_process(hello.member, held):
-            self.evidence.replaced(held.identity, now)
+            self.death_proofs.replaced(held.identity, now)
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
 
@@ -397,23 +399,23 @@ class Agreement:
         if self._joiner is not None:
             self._joiner.on_meet(meet, sender, now)
             return []
-        council = self._state
-        assert council is not None, "a node looks for a lineage or has one"
-        mine = council.view
+        lineage_state = self._state
+        assert lineage_state is not None, "a node looks for a lineage or has one"
+        mine = lineage_state.view
         if meet.lineage == mine.lineage:
             # The lineage may have moved so far past a stored view that none of that view's members remain.
             return [Send(sender.address, Fetch(mine.lineage, mine.number))] if meet.number > mine.number else []
         if meet.is_serving and (
-            council.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
+            lineage_state.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
             or (-meet.size, meet.lineage) < (-len(mine.members), mine.lineage)
         ):
-            council.ending = "another lineage of this cluster serves"
-            council.may_rejoin = False
+            lineage_state.ending = "another lineage of this cluster serves"
+            lineage_state.may_rejoin = False
             effects = self._conclude([], now)
             if self._joiner is not None:
                 self._joiner.on_meet(meet, sender, now)
             return effects
-        return [] if meet.is_reply else [Send(sender.address, council.meet(now, is_reply=True))]
+        return [] if meet.is_reply else [Send(sender.address, lineage_state.meet(now, is_reply=True))]
 
     def _answer_foreign(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
         """Answer a message for a lineage that this node does not belong to."""

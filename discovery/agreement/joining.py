@@ -27,7 +27,7 @@ from ..messages.agreement import Apply, Charter, Hello, Meet
 from ..messages.claims import Claim
 from ..messages.effects import Effect, Send
 from ..profile import Profile
-from .waiting_reason import Outlook
+from .waiting_reason import WaitingReason
 
 __all__ = ["Founding", "Joiner"]
 
@@ -196,7 +196,7 @@ class Joiner:
         ]
         return not lower or now >= self._since + _DEFER_WINDOWS * window
 
-    def outlook(self, now: float) -> Outlook:
+    def waiting_reason(self, now: float) -> WaitingReason:
         """Return the reason why this node is not in a view yet."""
         target, founding = self._target, self._founding
         if target is not None:
@@ -218,7 +218,7 @@ class Joiner:
             )
         else:
             what = "replies from other nodes, before it founds a cluster"
-        return Outlook(View("", 0, (self.me,)), what)
+        return WaitingReason(View("", 0, (self.me,)), what)
 
     def dissolve(self, now: float) -> None:
         """Stop waiting for the target lineage and for the expected nodes, at an operator's request."""

@@ -47,22 +47,21 @@ from ..messages.claims import Claim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Record, Send, Warn
 from ..profile import Profile
 from .death_proofs import DeathProofs, is_same_process
-from .lease import promise_seconds
-from .next_view import Roll, fits_store
+from .lease import LeaseRenewer, promise_seconds
+from .next_view import NextViewPlanner, fits_store
 from .proposal_turn import can_ever_decide
 from .quorum import lease_quorum, voters_of
-from .tenure import LeaseRenewer
 from .view_log import ViewLog, digest_of
-from .voting import Polls
-from .waiting_reason import Outlook, format_members
+from .voting import Voting
+from .waiting_reason import WaitingReason, format_members
 
-__all__ = ["Council"]
+__all__ = ["LineageState"]
 
 _LEAVE_LIMIT = 10.0
 """Seconds, in addition to `Profile.drain`, that a node waits for its removal after releasing its lease."""
 
 
-class Council:
+class LineageState:
     """One node's views, votes and lease in one lineage."""
 
     def __init__(
@@ -71,7 +70,7 @@ class Council:
         profile: Profile,
         rng: random.Random,
         views: Sequence[View],
-        evidence: DeathProofs,
+        death_proofs: DeathProofs,
         charter: Charter,
         now: float,
     ) -> None:
@@ -86,10 +85,10 @@ class Council:
         self._profile = profile
         self._rng = rng
         self._charter = charter
-        self._evidence = evidence
-        self._planner = Roll(me, profile, self.log, now)
+        self._death_proofs = death_proofs
+        self._planner = NextViewPlanner(me, profile, self.log, now)
         self._lease = LeaseRenewer(profile, now)
-        self.polls = Polls(profile, rng, self._planner, evidence, now)
+        self.voting = Voting(profile, rng, self._planner, death_proofs, now)
         self._left: set[str] = set()
         self._apply_at = now
         self._depart_by: float | None = None
@@ -125,10 +124,10 @@ class Council:
         """Return the seconds since this node last held a lease."""
         return self._lease.seconds_without_lease(now)
 
-    def outlook(self, now: float) -> Outlook:
+    def waiting_reason(self, now: float) -> WaitingReason:
         """Return the last known view and, if this node is not serving, the reason."""
         if self.is_serving(now) or self.is_released:
-            return Outlook(self.view)
+            return WaitingReason(self.view)
         members = [
             self.me if member.id == self.me.id else self._planner.located(member) for member in self.view.members
         ]
@@ -138,8 +137,8 @@ class Council:
             member for member in voters if member.id != self.me.id and not self._planner.has_heard(member.id, now)
         ]
         if len(voters) - len(silent) >= lease_quorum(view):
-            return Outlook(view, f"the voters of view {view.number} to agree on the next one, or on its lease")
-        return Outlook(
+            return WaitingReason(view, f"the voters of view {view.number} to agree on the next one, or on its lease")
+        return WaitingReason(
             view,
             f"more than half of the {len(voters)} voters of view {view.number}: "
             f"there is no reply from {format_members(silent)}. "
@@ -156,12 +155,12 @@ class Council:
 
     def restore(self, record: Record, now: float) -> None:
         """Start as a restarted voter, from its stored record."""
-        self.polls.restore(record, now)
+        self.voting.restore(record, now)
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims, and propose a view if one is due."""
         self._planner.believe(claims)
-        return self.polls.consider(now)
+        return self.voting.consider(now)
 
     def change(self, me: Member, now: float) -> list[Effect]:
         """Update this node's member record, and apply to have it in the next view."""
@@ -181,7 +180,7 @@ class Council:
 
     def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
         """Ask the voters whether these members are dead."""
-        return self.polls.accuse(accused)
+        return self.voting.accuse(accused)
 
     # Incoming messages
 
@@ -191,7 +190,7 @@ class Council:
             return []
         effects = self._react(message, sender, now)
         if not isinstance(message, Renew | Renewed) and self.ending is None:
-            effects += self.polls.consider(now)
+            effects += self.voting.consider(now)
         return effects
 
     def _react(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
@@ -205,7 +204,7 @@ class Council:
             case Prepare() | Accept() if message.number != self.view.number + 1:
                 return self._catch_up(message.number - 1, sender)
             case Prepare() | Accept():
-                return self.polls.on_request(message, sender, now) if self.polls.is_voter else []
+                return self.voting.on_request(message, sender, now) if self.voting.is_voter else []
             case Promised() | Accepted() | Nack():
                 return self._on_answer(message, sender, now)
             case Decided(_, views, is_all):
@@ -217,9 +216,9 @@ class Council:
             case Release(_, number):
                 return self._on_release(number, sender)
             case Proof(_, accused):
-                return self.polls.on_accusation(accused, sender, now)
+                return self.voting.on_accusation(accused, sender, now)
             case Alive():
-                return self.polls.on_alive(message, now)
+                return self.voting.on_alive(message, now)
             case _:
                 return []
 
@@ -229,9 +228,9 @@ class Council:
             return effects
         if message.number != self.view.number:
             return effects + self._catch_up(message.number, sender)
-        if not self.polls.is_voter or not self._planner.is_in_view(sender.identity):
+        if not self.voting.is_voter or not self._planner.is_in_view(sender.identity):
             return effects
-        denial = self.polls.renew(sender.identity, now)
+        denial = self.voting.renew(sender.identity, now)
         if denial is not None:
             answer: AgreementMessage = NotRenewed(self.view.lineage, message.number, denial)
         else:
@@ -256,8 +255,8 @@ class Council:
     def _on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
         if message.number != self.view.number + 1 or not self._is_voter_run(sender.identity):
             return []
-        effects = self.polls.on_answer(message, sender, now)
-        decided = self.polls.decided
+        effects = self.voting.on_answer(message, sender, now)
+        decided = self.voting.decided
         if decided is None:
             return effects
         before = self.view.members
@@ -281,7 +280,7 @@ class Council:
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
         held = self.view.member(applicant.id)
         if held is not None and is_same_process(applicant, held):
-            self._evidence.replaced(held.identity, now)
+            self._death_proofs.replaced(held.identity, now)
         is_new = not self._planner.has_applied(applicant.identity, now)
         may_enter = self._planner.apply(applicant, now)
         if self._planner.is_in_view(applicant.identity) or not may_enter:
@@ -291,7 +290,7 @@ class Council:
                 news.append(Send(sender.address, Spent(self.view.lineage, applicant.identity)))
             return news if behind else []
         answer: list[Effect] = [Send(sender.address, self.meet(now, is_reply=True))]
-        if is_new and self.polls.is_voter and not self._is_watched_at(applicant.address):
+        if is_new and self.voting.is_voter and not self._is_watched_at(applicant.address):
             # Connect to the applicant before admitting it, so that its death is provable as soon as it is a member.
             answer.append(Check(applicant.address))
         return answer
@@ -345,9 +344,9 @@ class Council:
     def _install(self, view: View, now: float) -> list[Effect]:
         was_member = self.is_member
         self.log.append(view)
-        self.polls.install(view, now)
+        self.voting.install(view, now)
         self._planner.install(now)
-        self._evidence.forget({member.identity for member in view.members}, now)
+        self._death_proofs.forget({member.identity for member in view.members}, now)
         self._apply_at = now
         self._left &= {member.id for member in view.members}
         if self.is_member:
@@ -358,12 +357,12 @@ class Council:
             self.has_departed = True
         elif was_member or held is None or held.incarnation >= self.me.incarnation:
             self.ending = "the others went on without this node"
-        return [*ended, *self.polls.persist()]
+        return [*ended, *self.voting.persist()]
 
     def _start_as_member(self, now: float) -> list[Effect]:
         self._lease.begin(self.view, now)
         lease = LeaseUntil(self._lease.until)  # the existing lease stays valid under this view
-        return [*self.polls.persist(), InstallView(self.view), lease, *self._renew(now)]
+        return [*self.voting.persist(), InstallView(self.view), lease, *self._renew(now)]
 
     def _end_lease(self, now: float) -> list[Effect]:
         self._lease.end(now)
@@ -382,12 +381,12 @@ class Council:
             effects += self._renew(now)
         if now >= self._apply_at:
             effects += self._resend_request(now)
-        return effects + self.polls.tick(now)
+        return effects + self.voting.tick(now)
 
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         deadlines = [
-            self.polls.next_deadline(),
+            self.voting.next_deadline(),
             self._planner.next_deadline(now),
             self._apply_at,
         ]
@@ -422,7 +421,7 @@ class Council:
         """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
         if self.seconds_without_lease(now) < 2 * promise_seconds(self._profile):
             return False
-        return not can_ever_decide(self.view, self._evidence.proven, self._left)
+        return not can_ever_decide(self.view, self._death_proofs.proven, self._left)
 
     # Helpers
 

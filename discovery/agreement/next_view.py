@@ -28,7 +28,7 @@ from .death_proofs import is_same_process
 from .quorum import voters_of
 from .view_log import ViewLog
 
-__all__ = ["Application", "Roll", "fits_store"]
+__all__ = ["Application", "NextViewPlanner", "fits_store"]
 
 _APPLICATION_RETRIES = 3.75
 """Retry intervals after which an application expires unless it is resent."""
@@ -51,7 +51,7 @@ def fits_store(member: Member, others: Iterable[Member]) -> bool:
     return not member.store or not theirs or member.store == theirs
 
 
-class Roll:
+class NextViewPlanner:
     """Tracks a lineage's members and applicants, and derives the members of the next view."""
 
     def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float) -> None:

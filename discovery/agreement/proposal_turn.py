@@ -14,14 +14,14 @@ from collections.abc import Collection
 from ringcast.values import dataclass
 
 from ..member import Identity, Member, View
-from .next_view import Roll
+from .next_view import NextViewPlanner
 from .quorum import is_quorum, voters_of
 
-__all__ = ["Agenda", "can_ever_decide", "make_proposal"]
+__all__ = ["Proposal", "can_ever_decide", "make_proposal"]
 
 
 @dataclass(frozen=True, slots=True)
-class Agenda:
+class Proposal:
     """The view change that a node wants, and the node's rank among the proposers.
 
     Attributes:
@@ -35,7 +35,7 @@ class Agenda:
 
     view: View
     desired: tuple[Member, ...]
-    is_pressing: bool
+    needs_view: bool
     is_departure: bool
     dead: tuple[Identity, ...]
     rank: int | None
@@ -43,18 +43,18 @@ class Agenda:
     @property
     def is_empty(self) -> bool:
         """Whether this node has nothing to propose, or must not propose."""
-        return self.rank is None or (self.desired == self.view.members and not self.is_pressing)
+        return self.rank is None or (self.desired == self.view.members and not self.needs_view)
 
 
 def make_proposal(
-    planner: Roll,
+    planner: NextViewPlanner,
     proven: Collection[Identity],
     frozen: Collection[Identity],
     now: float,
     *,
-    is_pressing: bool,
+    needs_view: bool,
     me: Identity | None,
-) -> Agenda:
+) -> Proposal:
     """Return a voter's current proposal.
 
     Args:
@@ -69,17 +69,17 @@ def make_proposal(
     desired = planner.desired({*proven, *frozen}, now)
     known = {member.identity for member in view.members}
     desired_runs = {member.identity for member in desired}
-    return Agenda(
+    return Proposal(
         view,
         desired,
-        is_pressing,
+        needs_view,
         is_departure=known - desired_runs <= {*proven, *planner.released} and desired_runs <= known,
         dead=tuple(sorted(voter.identity for voter in voters_of(view) if voter.identity in proven)),
         rank=None if me is None else _rank(planner, proven, now, me),
     )
 
 
-def _rank(planner: Roll, proven: Collection[Identity], now: float, me: Identity) -> int | None:
+def _rank(planner: NextViewPlanner, proven: Collection[Identity], now: float, me: Identity) -> int | None:
     """Return the position of `me` among the reachable voters, or None if they are not a quorum."""
     my_id, _ = me
     back = {member.id: member for member in planner.applicants(now)}

@@ -24,7 +24,7 @@ from ..member import Identity, Member, View
 from ..messages.agreement import Accept, Accepted, Ballot, Nack, Prepare, Promised, Vote
 from ..messages.effects import Effect, Send
 from ..profile import Profile
-from .proposal_turn import Agenda
+from .proposal_turn import Proposal
 from .quorum import is_quorum, voters_of
 
 __all__ = ["Proposer"]
@@ -69,30 +69,30 @@ class Proposer:
         """Record a ballot, so that this node's next ballot is higher."""
         self._counter = max(self._counter, ballot.counter if ballot is not None else 0)
 
-    def back_off(self, agenda: Agenda, now: float) -> None:
+    def back_off(self, proposal: Proposal, now: float) -> None:
         """Delay this node's next ballot, to let another node's ballot finish."""
         if self._attempt is None and self._due is not None:
-            self._due = max(self._due, now + self._pause(1 + (agenda.rank or 0)))
+            self._due = max(self._due, now + self._pause(1 + (proposal.rank or 0)))
 
     # Timers
 
-    def consider(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
+    def consider(self, proposal: Proposal, me: Identity, now: float) -> list[Effect]:
         """Start, retry or abandon a ballot, as the proposal requires at `now`."""
-        if agenda.is_empty:
+        if proposal.is_empty:
             self.reset()
             return []
         if self._attempt is not None:
-            if self._is_outdated(self._attempt, agenda):
-                return self._begin(agenda, me, now)
+            if self._is_outdated(self._attempt, proposal):
+                return self._begin(proposal, me, now)
             if now >= self._retry_at:
-                return self._retry(agenda, me, now)
+                return self._retry(proposal, me, now)
             return []
         if self._due is None:
             self._pending_since = now
-        if agenda.desired != self._desired or self._due is None:
-            self._desired = agenda.desired
-            self._due = self._settled_at(agenda, now)
-        return self._begin(agenda, me, now) if now >= self._due else []
+        if proposal.desired != self._desired or self._due is None:
+            self._desired = proposal.desired
+            self._due = self._settled_at(proposal, now)
+        return self._begin(proposal, me, now) if now >= self._due else []
 
     def next_deadline(self) -> float:
         """Return when `consider` must be called again at the latest."""
@@ -100,34 +100,34 @@ class Proposer:
             return self._retry_at
         return float("inf") if self._due is None else self._due
 
-    def _settled_at(self, agenda: Agenda, now: float) -> float:
-        assert agenda.rank is not None
-        settle = self._profile.settle_departure if agenda.is_departure else self._profile.settle
+    def _settled_at(self, proposal: Proposal, now: float) -> float:
+        assert proposal.rank is not None
+        settle = self._profile.settle_departure if proposal.is_departure else self._profile.settle
         due = min(now + settle, self._pending_since + _SETTLE_TIMES_MAX * self._profile.settle)
-        return due + self._pause(agenda.rank)
+        return due + self._pause(proposal.rank)
 
     def _pause(self, times: int) -> float:
         return times * self._profile.retry * self._rng.uniform(0.75, 1.5)
 
     # Ballots
 
-    def _is_outdated(self, attempt: _Attempt, agenda: Agenda) -> bool:
+    def _is_outdated(self, attempt: _Attempt, proposal: Proposal) -> bool:
         """Return whether the set of dead voters has changed since the ballot started."""
-        return attempt.dead != agenda.dead
+        return attempt.dead != proposal.dead
 
-    def _begin(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
+    def _begin(self, proposal: Proposal, me: Identity, now: float) -> list[Effect]:
         self._counter += 1
         self.ballots += 1
-        self._attempt = _Attempt(Ballot(self._counter, *me), agenda.dead)
+        self._attempt = _Attempt(Ballot(self._counter, *me), proposal.dead)
         self._retry_at = now + self._pause(1)
-        return self._ask(self._attempt, agenda.view)
+        return self._ask(self._attempt, proposal.view)
 
-    def _retry(self, agenda: Agenda, me: Identity, now: float) -> list[Effect]:
+    def _retry(self, proposal: Proposal, me: Identity, now: float) -> list[Effect]:
         assert self._attempt is not None
         if self._attempt.is_refused:
-            return self._begin(agenda, me, now)
+            return self._begin(proposal, me, now)
         self._retry_at = now + self._pause(1)
-        return self._ask(self._attempt, agenda.view)
+        return self._ask(self._attempt, proposal.view)
 
     def _ask(self, attempt: _Attempt, view: View) -> list[Effect]:
         """Send the current phase's request to each voter that has not answered it."""
@@ -139,24 +139,24 @@ class Proposer:
             request = Accept(view.lineage, view.number + 1, attempt.ballot, attempt.value, attempt.dead)
         return [Send(self._address_of(voter), request) for voter in voters_of(view) if voter.id not in answered]
 
-    def on_promised(self, message: Promised, sender: Identity, agenda: Agenda, now: float) -> list[Effect]:
+    def on_promised(self, message: Promised, sender: Identity, proposal: Proposal, now: float) -> list[Effect]:
         """Count a promise, and start the second phase once a quorum has promised."""
         attempt = self._attempt
         if attempt is None or attempt.ballot != message.ballot or attempt.value is not None:
             return []
         attempt.votes[sender] = message.vote
-        if not is_quorum(agenda.view, attempt.votes, attempt.dead):
+        if not is_quorum(proposal.view, attempt.votes, attempt.dead):
             return []
         votes = [vote for vote in attempt.votes.values() if vote is not None]
         if votes:
             attempt.value = max(votes, key=lambda vote: vote.ballot).view
-        elif agenda.is_empty:
+        elif proposal.is_empty:
             self.reset()
             return []
         else:
-            attempt.value = replace(agenda.view, number=agenda.view.number + 1, members=agenda.desired)
+            attempt.value = replace(proposal.view, number=proposal.view.number + 1, members=proposal.desired)
         self._retry_at = now + self._pause(1)
-        return self._ask(attempt, agenda.view)
+        return self._ask(attempt, proposal.view)
 
     def on_accepted(self, message: Accepted, sender: Identity, view: View) -> View | None:
         """Count a vote; return the decided view once a quorum has accepted."""
@@ -166,10 +166,10 @@ class Proposer:
         attempt.accepted.add(sender)
         return attempt.value if is_quorum(view, attempt.accepted, attempt.dead) else None
 
-    def on_nack(self, message: Nack, agenda: Agenda, now: float) -> None:
+    def on_nack(self, message: Nack, proposal: Proposal, now: float) -> None:
         """Schedule a retry with a higher ballot."""
         self.saw(message.promised)
         attempt = self._attempt
         if attempt is not None and attempt.ballot == message.ballot and not attempt.is_refused:
             attempt.is_refused = True
-            self._retry_at = now + self._pause(1 + (agenda.rank or 0))
+            self._retry_at = now + self._pause(1 + (proposal.rank or 0))

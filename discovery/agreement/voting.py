@@ -17,25 +17,27 @@ from ..messages.effects import Effect, Persist, Record, Send
 from ..profile import Profile
 from .death_checks import DeathChecks
 from .death_proofs import DeathProofs
-from .next_view import Roll
-from .proposal_turn import Agenda, make_proposal
+from .next_view import NextViewPlanner
+from .proposal_turn import Proposal, make_proposal
 from .proposer import Proposer
 from .quorum import voters_of
 from .voter import Voter
 
-__all__ = ["Polls"]
+__all__ = ["Voting"]
 
 
-class Polls:
+class Voting:
     """One node's votes and proposals in one lineage."""
 
-    def __init__(self, profile: Profile, rng: random.Random, planner: Roll, evidence: DeathProofs, now: float) -> None:
+    def __init__(
+        self, profile: Profile, rng: random.Random, planner: NextViewPlanner, death_proofs: DeathProofs, now: float
+    ) -> None:
         """Start voting on the successor of the planner's current view."""
         self.voter = Voter(profile, planner.view, now)
         self.proposer = Proposer(profile, rng, planner.address_of)
         self.decided: View | None = None
         self._planner = planner
-        self._evidence = evidence
+        self._death_proofs = death_proofs
         self._death_checks = DeathChecks(profile)
 
     @property
@@ -44,7 +46,7 @@ class Polls:
         return any(voter.id == self._planner.me.id for voter in voters_of(self._planner.view))
 
     @property
-    def is_pressing(self) -> bool:
+    def needs_view(self) -> bool:
         """Whether this voter must drive a ballot to completion, even if another node started it.
 
         A sealed voter renews no leases, and a frozen member gets no renewals. If the proposer died or its last message
@@ -68,7 +70,7 @@ class Polls:
         """Promise to keep a member in the view for one lease; return None, or the reason for refusing."""
         if who in self._planner.released:
             return Denial.RELEASED
-        return self.voter.renew(who, self._evidence.proven, now)
+        return self.voter.renew(who, self._death_proofs.proven, now)
 
     # Ballots
 
@@ -86,9 +88,9 @@ class Polls:
     def _answer(self, message: Prepare | Accept, address: str, now: float) -> list[Effect]:
         """Adopt the ballot's uncontested death proofs, and vote."""
         for who in message.dead:
-            self._evidence.believe(who, now)
+            self._death_proofs.believe(who, now)
         if message.ballot.node_id != self._planner.me.id:
-            self.proposer.back_off(self._agenda(now), now)
+            self.proposer.back_off(self._proposal(now), now)
         if isinstance(message, Prepare):
             return self._reply(address, self.voter.prepare(message))
         answer = self.voter.accept(message, address, self._excused(), now)
@@ -97,11 +99,11 @@ class Polls:
     def on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
         """Handle a voter's answer, and set `decided` if the answer completes the ballot."""
         if isinstance(message, Promised):
-            return self.proposer.on_promised(message, sender.identity, self._agenda(now), now)
+            return self.proposer.on_promised(message, sender.identity, self._proposal(now), now)
         if isinstance(message, Nack):
             for who in message.alive:
-                self._evidence.withdraw(who, now)
-            self.proposer.on_nack(message, self._agenda(now), now)
+                self._death_proofs.withdraw(who, now)
+            self.proposer.on_nack(message, self._proposal(now), now)
         else:
             self.decided = self.proposer.on_accepted(message, sender.identity, self._planner.view)
         return []
@@ -120,7 +122,7 @@ class Polls:
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
         """Handle a report that an accused run is alive."""
-        self._evidence.withdraw(message.who, now)
+        self._death_proofs.withdraw(message.who, now)
         return self._death_checks.on_alive(message, now)
 
     def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
@@ -149,15 +151,15 @@ class Polls:
 
     def consider(self, now: float) -> list[Effect]:
         """Recompute the proposal, and start or retry a ballot if one is due."""
-        return self.proposer.consider(self._agenda(now), self._planner.me.identity, now)
+        return self.proposer.consider(self._proposal(now), self._planner.me.identity, now)
 
-    def _agenda(self, now: float) -> Agenda:
+    def _proposal(self, now: float) -> Proposal:
         return make_proposal(
             self._planner,
-            self._evidence.proven,
+            self._death_proofs.proven,
             self.voter.frozen,
             now,
-            is_pressing=self.is_pressing,
+            needs_view=self.needs_view,
             me=self._planner.me.identity if self.is_voter else None,
         )
 
@@ -176,7 +178,7 @@ class Polls:
 
     def _is_doubtful(self, who: Identity) -> bool:
         """Return whether the run is still connected to this node and not proven dead."""
-        return self._evidence.is_connected(who) and who not in self._evidence.proven
+        return self._death_proofs.is_connected(who) and who not in self._death_proofs.proven
 
     def _excused(self) -> set[Identity]:
-        return {*self._evidence.proven, *self._planner.released}
+        return {*self._death_proofs.proven, *self._planner.released}

@@ -13,7 +13,7 @@ from ringcast.values import dataclass
 
 from ..member import Member, View
 
-__all__ = ["Outlook", "Patience", "format_members"]
+__all__ = ["LogThrottle", "WaitingReason", "format_members"]
 
 _REPEATED_AFTER = 600.0
 """Seconds before the same reason is logged again, so that it stays near the end of the log."""
@@ -23,7 +23,7 @@ _CHANGED_AFTER = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class WaitingReason:
     """A node's last known view and, if the node is not serving, the reason.
 
     Attributes:
@@ -41,7 +41,7 @@ def format_members(members: Iterable[Member]) -> str:
     return ", ".join(f"{member.id} ({member.address})" for member in members)
 
 
-class Patience:
+class LogThrottle:
     """Limits how early and how often a waiting reason is logged."""
 
     def __init__(self, seconds: float) -> None:
@@ -52,14 +52,14 @@ class Patience:
         self._logged = ""
         self._logged_at = float("-inf")
 
-    def word(self, outlook: Outlook, now: float) -> str:
+    def due(self, waiting_reason: WaitingReason, now: float) -> str:
         """Return the reason to log now, or "" if none is due."""
-        what = outlook.waits_for
+        what = waiting_reason.waits_for
         if not what:
             self._since, self._logged = None, ""
             return ""
-        if self._since is None or outlook.view.lineage != self._lineage:
-            self._since, self._lineage = now, outlook.view.lineage
+        if self._since is None or waiting_reason.view.lineage != self._lineage:
+            self._since, self._lineage = now, waiting_reason.view.lineage
         pause = _REPEATED_AFTER if what == self._logged else _CHANGED_AFTER if self._logged else 0.0
         if now < self._since + self._seconds or now < self._logged_at + pause:
             return ""

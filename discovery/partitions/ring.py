@@ -137,7 +137,7 @@ def _reach(node_id: str, partitions: int, vnodes: int) -> array[int]:
     return array("Q", reversed(reach))
 
 
-def foresee(node_id: str) -> None:
+def precompute_node(node_id: str) -> None:
     """Cache a node's ring positions in advance, to save time during the view change that adds the node."""
     _reach(node_id, PARTITIONS, VNODES)
 

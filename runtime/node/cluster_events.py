@@ -9,7 +9,7 @@ from typing import Any
 
 from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, View
 from ...discovery.partitions.groups import digest_of
-from ...discovery.partitions.ring import foresee
+from ...discovery.partitions.ring import precompute_node
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
 
@@ -43,7 +43,7 @@ class ClusterEvents:
             profile=parts.profile,
             gate=parts.gate,
             shares_of=parts.groups.shares_of,
-            on_met=foresee,
+            on_met=precompute_node,
             on_opened=lambda opened: self.from_thread(parts.tenancy.wake),
             on_lease=lambda: self.from_thread(parts.vigil.leased),
             on_fence=lambda why, me: self.from_thread(self._fence, me),

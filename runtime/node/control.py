@@ -190,7 +190,7 @@ class Control:
 
     def _status(self) -> dict[str, Any]:
         node = self._node
-        view, waits_for = self._outlook()
+        view, waits_for = self._waiting_reason()
         return {
             "id": node.id,
             "address": node.address,
@@ -221,11 +221,14 @@ class Control:
             "stats": node.stats(),
         }
 
-    def _outlook(self) -> tuple[View, str]:
+    def _waiting_reason(self) -> tuple[View, str]:
         """Return the view in force, or else the last that this node knows, and what it waits for."""
         installed = self._host.kinds.view
-        outlook = self._membership.outlook
-        return installed if installed is not None else outlook.view, "" if self._node.ready else outlook.waits_for
+        waiting_reason = self._membership.waiting_reason
+        return (
+            installed if installed is not None else waiting_reason.view,
+            "" if self._node.ready else waiting_reason.waits_for,
+        )
 
     def _actors(self, wanted: str | None, limit: int) -> dict[str, Any]:
         limit = min(limit, MAX_LISTED)

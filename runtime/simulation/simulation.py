@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol, TypeVar
 
-from ...discovery.agreement.lineage import Council
+from ...discovery.agreement.lineage import LineageState
 from ...discovery.agreement.quorum import is_quorum
 from ...discovery.member import View
 from ...discovery.partitions.table import PARTITIONS
@@ -476,30 +476,32 @@ class Simulation:
         driver = self._nodes[name]._membership._driver
         participant = driver._participant if driver is not None else None
         return participant is not None and all(
-            participant._agreement.evidence.is_connected(member.identity) for member in participant.watched
+            participant._agreement.death_proofs.is_connected(member.identity) for member in participant.watched
         )
 
-    def council_of(self, name: str) -> Council | None:
+    def lineage_state_of(self, name: str) -> LineageState | None:
         """Return a node's part in its lineage, to look at; None while it belongs to none."""
         driver = self._nodes[name]._membership._driver
         participant = driver._participant if driver is not None else None
-        return participant._agreement.council if participant is not None else None
+        return participant._agreement.lineage_state if participant is not None else None
 
     def hopeless(self) -> list[str]:
         """Return the nodes whose lineage has lost its quorum for good, as nobody inside can know.
 
         What could have proved the death of the missing voters is gone, too. An operator has to dissolve it.
         """
-        councils = {name: council for name in self.nodes if (council := self.council_of(name)) is not None}
+        lineage_states = {
+            name: lineage_state for name in self.nodes if (lineage_state := self.lineage_state_of(name)) is not None
+        }
         lost: list[str] = []
-        for name, council in councils.items():
-            view = council.view
-            kin = {other: one for other, one in councils.items() if one.view.lineage == view.lineage}
+        for name, lineage_state in lineage_states.items():
+            view = lineage_state.view
+            kin = {other: one for other, one in lineage_states.items() if one.view.lineage == view.lineage}
             answering = [
                 (node.id, node._membership.me.incarnation) for other, node in self.nodes.items() if other in kin
             ]
             is_behind = any(one.view.number > view.number for one in kin.values())
-            if not is_behind and not is_quorum(view, answering, council.polls._evidence.proven):
+            if not is_behind and not is_quorum(view, answering, lineage_state.voting._death_proofs.proven):
                 lost.append(name)
         return lost
 
@@ -520,8 +522,8 @@ class Simulation:
                 return f"{name} does not have the view of all: {self.views()}"
             if not self.lease_left(name):
                 return f"{name} has no lease under {view.number}"
-            council = self.council_of(name)
-            if council is None or council.polls.is_pressing:
+            lineage_state = self.lineage_state_of(name)
+            if lineage_state is None or lineage_state.voting.needs_view:
                 return f"{name} is sealed or frozen"
             for group, share in list(node._membership.shares.items()):
                 if share.draining:

@@ -224,18 +224,18 @@ class Network:
 
     def dissolve_the_hopeless(self) -> None:
         """Do what an operator does where all that could prove a death has died, too."""
-        councils = {host.name: host.participant._agreement.council for host in self.up()}
+        lineage_states = {host.name: host.participant._agreement.lineage_state for host in self.up()}
         for host in self.up():
-            council = councils[host.name]
-            if council is None:
+            lineage_state = lineage_states[host.name]
+            if lineage_state is None:
                 continue
             # Also of a voter that was restarted: it has a view to vote on, and none in force.
             answering = [
                 other.participant.me.identity
                 for other in self.up()
-                if (theirs := councils[other.name]) is not None and theirs.view == council.view
+                if (theirs := lineage_states[other.name]) is not None and theirs.view == lineage_state.view
             ]
-            if not is_quorum(council.view, answering, host.participant._agreement.evidence.proven):
+            if not is_quorum(lineage_state.view, answering, host.participant._agreement.death_proofs.proven):
                 self.perform(host, host.participant.dissolve("an operator says so", self.now))
                 self._wake(host)
 

@@ -285,8 +285,8 @@ class Company:
 
     def _lineages(self) -> set[str]:
         """Return what the nodes belong to. Where a quorum is lost for good they notice that, and begin again."""
-        councils = [self.sim.council_of(name) for name in self.sim.nodes]
-        return {council.view.lineage if council is not None else "none" for council in councils}
+        lineage_states = [self.sim.lineage_state_of(name) for name in self.sim.nodes]
+        return {lineage_state.view.lineage if lineage_state is not None else "none" for lineage_state in lineage_states}
 
     async def _serving(self, within: float) -> None:
         begun = self.sim.now

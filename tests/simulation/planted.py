@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from ringcast.discovery.agreement import quorum
-from ringcast.discovery.agreement.next_view import Application, Roll
-from ringcast.discovery.agreement.proposal_turn import Agenda
+from ringcast.discovery.agreement.next_view import Application, NextViewPlanner
+from ringcast.discovery.agreement.proposal_turn import Proposal
 from ringcast.discovery.agreement.proposer import Proposer
 from ringcast.discovery.agreement.voter import Voter
-from ringcast.discovery.agreement.voting import Polls
+from ringcast.discovery.agreement.voting import Voting
 from ringcast.discovery.member import Identity, Member, View
 from ringcast.discovery.messages.agreement import Accept, Denial
 from ringcast.discovery.messages.effects import Effect, Record
@@ -90,15 +90,15 @@ def incarnation_reset(patch: Patch) -> None:
 
 
 def double_join(patch: Patch) -> None:
-    def apply_anyone(self: Roll, member: Member, now: float) -> bool:
+    def apply_anyone(self: NextViewPlanner, member: Member, now: float) -> bool:
         self._applications[member.id] = Application(member, now + 3.75 * self._profile.retry)
         return True
 
-    def consider(self: Roll, members: dict[str, Member], applicant: Member, out: set[Identity]) -> None:
+    def consider(self: NextViewPlanner, members: dict[str, Member], applicant: Member, out: set[Identity]) -> None:
         members[applicant.id] = applicant
 
-    patch.setattr(Roll, "apply", apply_anyone)
-    patch.setattr(Roll, "_consider", consider)
+    patch.setattr(NextViewPlanner, "apply", apply_anyone)
+    patch.setattr(NextViewPlanner, "_consider", consider)
 
 
 def gate_before_batching(patch: Patch) -> None:
@@ -128,8 +128,8 @@ def restarted_run_counted(patch: Patch) -> None:
 
 
 def proof_after_the_votes(patch: Patch) -> None:
-    def take_new_proof(self: Proposer, attempt: Any, agenda: Agenda) -> bool:
-        attempt.dead = agenda.dead
+    def take_new_proof(self: Proposer, attempt: Any, proposal: Proposal) -> bool:
+        attempt.dead = proposal.dead
         return False
 
     def ask_all(self: Proposer, attempt: Any, view: View) -> list[Effect]:
@@ -157,10 +157,10 @@ def listener_closed_before_the_turns_ended(patch: Patch) -> None:
 
 
 def orphan_not_finished(patch: Patch) -> None:
-    def is_pressing(self: Polls) -> bool:
+    def needs_view(self: Voting) -> bool:
         return bool(self.voter.frozen)
 
-    patch.setattr(Polls, "is_pressing", property(is_pressing))
+    patch.setattr(Voting, "needs_view", property(needs_view))
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from ringcast.discovery.agreement.voting import Polls
+from ringcast.discovery.agreement.voting import Voting
 from ringcast.discovery.member import Identity
 from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.effects import Effect
@@ -123,7 +123,7 @@ def test_a_firewall_that_refuses_for_a_live_member_is_found_out(size: int, seed:
     for name in ("0", "2"):
         process = world.machines[name].process
         assert process is not None
-        assert process.core.evidence.proven == {}
+        assert process.core.death_proofs.proven == {}
         assert is_serving(world, name)
     world.heal()
     world.run(5.0)
@@ -131,10 +131,10 @@ def test_a_firewall_that_refuses_for_a_live_member_is_found_out(size: int, seed:
 
 
 def test_without_objections_the_firewall_would_split_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    def say_nothing(self: Polls, who: Identity, sender: Claim, now: float) -> list[Effect]:
+    def say_nothing(self: Voting, who: Identity, sender: Claim, now: float) -> list[Effect]:
         return []
 
-    monkeypatch.setattr(Polls, "on_accusation", say_nothing)
+    monkeypatch.setattr(Voting, "on_accusation", say_nothing)
     world = cluster(3, 1)
     world.reject("0", "2")
     with pytest.raises(Violation):

@@ -280,7 +280,7 @@ class World:
             machine = self.machines[name]
             held = machine.process.connections.pop(peer, None) if machine.process is not None else None
             if held is not None and machine.process is not None:
-                machine.process.core.evidence.ended(held[0], self.local(machine), by_peer=True)
+                machine.process.core.death_proofs.ended(held[0], self.local(machine), by_peer=True)
                 self._wake(machine)
 
     def heal(self) -> None:
@@ -589,9 +589,9 @@ class World:
         who = there.core.me.identity
         if held is None or held[0] != who:
             if held is not None:
-                process.core.evidence.ended(held[0], self.local(machine), by_peer=False)
+                process.core.death_proofs.ended(held[0], self.local(machine), by_peer=False)
             process.connections[other.name] = who, there.run
-            process.core.evidence.connected(who, other.address)
+            process.core.death_proofs.connected(who, other.address)
         patience = self.rng.uniform(*self.patience)
         ignored_until = self.now + self.rng.uniform(0.2, 2.0) if self.rng.random() < self.mistakes else 0.0
         _, _, ignored = process.seen.get(other.name, (None, 0.0, 0.0))
@@ -614,7 +614,7 @@ class World:
             return
         held = process.connections.pop(name, None)
         if held is not None:
-            process.core.evidence.ended(held[0], self.local(machine), by_peer=True)
+            process.core.death_proofs.ended(held[0], self.local(machine), by_peer=True)
             self._wake(machine)
 
     # What is told of it
@@ -632,22 +632,22 @@ class World:
     def hopeless(self) -> list[Machine]:
         """Return those whose lineage has lost its quorum for good, as only an operator can know."""
         lost: list[Machine] = []
-        councils = {m.name: m.process.core.council for m in self.up() if m.process is not None}
+        lineage_states = {m.name: m.process.core.lineage_state for m in self.up() if m.process is not None}
         for machine in self.up():
-            council = councils[machine.name]
-            if council is None or machine.process is None:
+            lineage_state = lineage_states[machine.name]
+            if lineage_state is None or machine.process is None:
                 continue
-            view = council.view
+            view = lineage_state.view
             answering = [
                 other.me.identity
-                for other in councils.values()
+                for other in lineage_states.values()
                 if other is not None and other.view.lineage == view.lineage
             ]
             ahead = any(
                 other is not None and other.view.lineage == view.lineage and other.view.number > view.number
-                for other in councils.values()
+                for other in lineage_states.values()
             )
-            if not ahead and not is_quorum(view, answering, machine.process.core.evidence.proven):
+            if not ahead and not is_quorum(view, answering, machine.process.core.death_proofs.proven):
                 lost.append(machine)
         return lost
 
@@ -674,13 +674,14 @@ class World:
         if unopened:
             found.append(f"partitions {sorted(unopened)} are open nowhere")
         for machine, process in running:
-            council = process.core.council
-            if council is None:
+            lineage_state = process.core.lineage_state
+            if lineage_state is None:
                 found.append(f"{machine.name} belongs to no lineage")
-            elif sorted(member.identity for member in council.view.members) != members:
-                found.append(f"{machine.name} has view {council.view.number} of {[m.id for m in council.view.members]}")
-            elif council.polls.is_pressing:
+            elif sorted(member.identity for member in lineage_state.view.members) != members:
+                view = lineage_state.view
+                found.append(f"{machine.name} has view {view.number} of {[m.id for m in view.members]}")
+            elif lineage_state.voting.needs_view:
                 found.append(f"{machine.name} is sealed or frozen")
-            elif not council.is_serving(self.local(machine)):
+            elif not lineage_state.is_serving(self.local(machine)):
                 found.append(f"{machine.name} has no lease")
         return found

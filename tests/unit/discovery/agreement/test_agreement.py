@@ -80,9 +80,9 @@ class Bench:
         self.core = Agreement(me, LOCAL, random.Random(1), NOW, founding=founding, record=record)
 
     @property
-    def council(self) -> LineageState:
-        assert self.core.council is not None
-        return self.core.council
+    def lineage_state(self) -> LineageState:
+        assert self.core.lineage_state is not None
+        return self.core.lineage_state
 
     def local(self, effects: Iterable[Effect]) -> list[Effect]:
         """Carry out self-addressed messages and disk writes; return the remaining effects."""
@@ -277,7 +277,7 @@ def test_it_renews_members_and_brings_others_up_to_date() -> None:
 
 def test_it_does_not_renew_whom_it_holds_for_dead_and_that_one_objects() -> None:
     bench = member(B, C)
-    bench.core.evidence.replaced(B.identity, bench.now)
+    bench.core.death_proofs.replaced(B.identity, bench.now)
     assert ("b:1", NotRenewed(X, 5, Denial.PROVEN)) in bench.said(B, Renew(X, 5, 9))
     assert bench.said(B, NotRenewed(X, 5, Denial.PROVEN)) == [("b:1", Alive(X, ME.identity))]
     bench.hear(B, Alive(X, B.identity))
@@ -356,15 +356,15 @@ def test_applicants_are_answered_until_they_are_in() -> None:
 
 
 def test_a_newer_run_is_proof_that_the_older_one_is_over() -> None:
-    for word in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Hello(replace(B, incarnation=9), "", True)):
+    for due in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Hello(replace(B, incarnation=9), "", True)):
         bench = member(B, C)
-        bench.hear(replace(B, incarnation=9), word)
-        assert list(bench.core.evidence.proven) == [B.identity]
+        bench.hear(replace(B, incarnation=9), due)
+        assert list(bench.core.death_proofs.proven) == [B.identity]
     stranger = replace(B, incarnation=9, key=b"other")
     bench = member(B, C)
     bench.hear(stranger, Apply(X, 0, stranger, CHARTER))
     bench.hear(stranger, Hello(stranger, "", True))
-    assert bench.core.evidence.proven == {}
+    assert bench.core.death_proofs.proven == {}
     assert bench.hear(C, Hello(stranger, "", True)) == []
 
 
@@ -385,7 +385,7 @@ def test_a_fork_is_told_and_the_smaller_side_gives_way() -> None:
     assert bench.hear(B, Decided(X, (view(5, ME, B, C),))) == []
     [warning] = of(Warn, bench.hear(B, Decided(X, (view(5, ME),))))
     assert "two views have the number 5" in warning.what
-    assert bench.council.forks == 1
+    assert bench.lineage_state.forks == 1
     effects = bench.hear(B, Decided(X, (view(5, ME, B, C, D),)))
     assert of(SelfFence, effects) != []
 
@@ -398,7 +398,7 @@ def test_its_record_is_applied_for_until_the_view_shows_it() -> None:
     assert ("b:1", Apply(X, 5, mine, CHARTER)) in words
     assert ("c:1", Apply(X, 5, mine, CHARTER)) in words
     bench.hear(B, Decided(X, (view(6, mine, B, C),)))
-    assert [word for _, word in bench.told(2.0) if isinstance(word, Apply)] == []
+    assert [due for _, due in bench.told(2.0) if isinstance(due, Apply)] == []
 
 
 # Leaving
@@ -428,7 +428,7 @@ def test_those_who_release_are_left_out_at_once() -> None:
     assert bench.said(C, Release(X, 5)) == []
     assert bench.core.excused == {C.identity}
     assert bench.said(C, Renew(X, 5, 2)) == [("c:1", NotRenewed(X, 5, Denial.RELEASED))]
-    assert any(isinstance(word, Prepare) for _, word in bench.told(2 * LOCAL.settle_departure))
+    assert any(isinstance(due, Prepare) for _, due in bench.told(2 * LOCAL.settle_departure))
     assert bench.said(D, Release(X, 4)) == [("d:1", Decided(X, (view(5, ME, B, C),)))]
     effects = bench.hear(B, Decided(X, (view(6, ME, B, replace(C, leaving=True)), view(7, ME, B))))
     assert Notify(MemberLeft(replace(C, leaving=True))) in effects
@@ -454,13 +454,13 @@ def test_the_last_one_and_those_who_belong_nowhere_just_go() -> None:
 
 def test_a_refused_connection_is_proof_when_nobody_objects() -> None:
     bench = member(B, C)
-    bench.core.evidence.connected(C.identity, "c:1")
-    bench.core.evidence.ended(C.identity, bench.now, by_peer=True)
+    bench.core.death_proofs.connected(C.identity, "c:1")
+    bench.core.death_proofs.ended(C.identity, bench.now, by_peer=True)
     assert Check("c:1") in bench.run(0)
     accused = bench.core.refused("c:1", bench.now)
     assert accused == [Send("b:1", Proof(X, C.identity)), Send("c:1", Proof(X, C.identity))]
-    words = [word for _, word in bench.told(0.2) if isinstance(word, Prepare)]
-    assert {word.dead for word in words} == {(C.identity,)}
+    words = [due for _, due in bench.told(0.2) if isinstance(due, Prepare)]
+    assert {due.dead for due in words} == {(C.identity,)}
     assert Bench().core.refused("c:1", NOW) == []
     assert bench.core.answered("b:1", B.identity, bench.now) == []
 
@@ -476,7 +476,7 @@ def test_the_accused_objects_itself() -> None:
 
 def test_who_is_still_connected_is_asked_on_behalf_of_others() -> None:
     bench = member(B, C)
-    bench.core.evidence.connected(C.identity, "c:1")
+    bench.core.death_proofs.connected(C.identity, "c:1")
     assert bench.said(B, Proof(X, C.identity)) == [("c:1", Proof(X, C.identity))]
     assert bench.said(C, Alive(X, C.identity)) == [("b:1", Alive(X, C.identity))]
     assert bench.said(C, Alive(X, C.identity)) == []
@@ -490,24 +490,24 @@ def test_who_is_still_connected_is_asked_on_behalf_of_others() -> None:
 def test_a_ballot_waits_for_the_answer_of_its_dead() -> None:
     request = Prepare(X, 6, Ballot(1, "b", 2), (C.identity,))
     bench = member(B, C)
-    bench.core.evidence.connected(C.identity, "c:1")
+    bench.core.death_proofs.connected(C.identity, "c:1")
     assert bench.said(B, request) == [("c:1", Proof(X, C.identity))]
     assert bench.said(D, Alive(X, D.identity)) == []
     assert bench.said(C, Alive(X, C.identity)) == [("b:1", Nack(X, 6, request.ballot, None, (C.identity,)))]
     # The probe timed out, so this voter accepts the death.
     bench = member(B, C)
-    bench.core.evidence.connected(C.identity, "c:1")
+    bench.core.death_proofs.connected(C.identity, "c:1")
     bench.hear(B, request)
-    assert [word for _, word in bench.told(LOCAL.probe_timeout + 0.01) if isinstance(word, Promised)] != []
-    assert list(bench.core.evidence.proven) == [C.identity]
+    assert [due for _, due in bench.told(LOCAL.probe_timeout + 0.01) if isinstance(due, Promised)] != []
+    assert list(bench.core.death_proofs.proven) == [C.identity]
 
 
 def test_an_objection_withdraws_the_proof() -> None:
     bench = member(B, C)
-    bench.core.evidence.replaced(C.identity, bench.now)
-    [ballot] = {word.ballot for _, word in bench.told(LOCAL.settle_departure + 0.01) if isinstance(word, Prepare)}
+    bench.core.death_proofs.replaced(C.identity, bench.now)
+    [ballot] = {due.ballot for _, due in bench.told(LOCAL.settle_departure + 0.01) if isinstance(due, Prepare)}
     bench.hear(B, Nack(X, 6, ballot, None, (C.identity,)))
-    assert bench.core.evidence.proven == {}
+    assert bench.core.death_proofs.proven == {}
 
 
 # Restarts
@@ -525,7 +525,7 @@ def test_a_restarted_voter_goes_back_to_its_lineage() -> None:
     assert bench.said(B, Renew(X, 5, 3)) == [("b:1", Renewed(X, 5, 3))]
     # A restarted voter may skip views, having held nothing under them. It votes while its id is in the view.
     bench.hear(B, Decided(X, (view(8, ME, C),)))
-    assert (bench.council.view.number, bench.core.view) == (8, None)
+    assert (bench.lineage_state.view.number, bench.core.view) == (8, None)
     effects = bench.hear(B, Decided(X, (view(9, B, C, again),)))
     assert of(InstallView, effects) == [InstallView(view(9, B, C, again))]
 
@@ -541,8 +541,8 @@ def test_a_restarted_voter_that_was_replaced_applies_as_a_new_run() -> None:
 
 
 def test_a_record_without_this_node_is_none() -> None:
-    assert Bench(ME, Record(1, view(5, B, C))).core.council is None
-    assert Bench(ME, Record(1)).core.council is None
+    assert Bench(ME, Record(1, view(5, B, C))).core.lineage_state is None
+    assert Bench(ME, Record(1)).core.lineage_state is None
 
 
 # The end of a lineage
@@ -551,7 +551,7 @@ def test_a_record_without_this_node_is_none() -> None:
 def test_without_hope_it_starts_over() -> None:
     bench = member(B, C)
     for other in (B, C):
-        bench.core.evidence.replaced(other.identity, bench.now)
+        bench.core.death_proofs.replaced(other.identity, bench.now)
     bench.run(2 * P - 0.1)
     assert bench.core.lineage == X
     [fence] = of(SelfFence, bench.run(0.4))
@@ -638,7 +638,7 @@ def test_of_the_same_lineage_the_one_behind_catches_up() -> None:
 def test_strangers_are_told_of_the_lineage() -> None:
     bench = member(B, C)
     bench.believe(claim(B), claim(C), claim(D), claim(Member("e", "e:1"), Status.DEAD))
-    meets = {address for address, word in bench.told(1.0) if isinstance(word, Meet)}
+    meets = {address for address, due in bench.told(1.0) if isinstance(due, Meet)}
     assert meets == {"d:1"}
 
 

@@ -2,8 +2,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.lease import LocalLease, promise_seconds
-from ringcast.discovery.agreement.tenure import LeaseRenewer
+from ringcast.discovery.agreement.lease import LeaseRenewer, LocalLease, promise_seconds
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.profile import LAN, LOCAL, WAN, Profile
 

@@ -2,7 +2,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.next_view import Roll
+from ringcast.discovery.agreement.next_view import NextViewPlanner
 from ringcast.discovery.agreement.proposal_turn import can_ever_decide, make_proposal
 from ringcast.discovery.agreement.view_log import ViewLog
 from ringcast.discovery.member import Member, View
@@ -18,8 +18,8 @@ def claim(member: Member, status: Status = Status.ALIVE) -> Claim:
     return Claim(member.id, member.address, member.incarnation, status=status)
 
 
-def planner(*members: Member) -> Roll:
-    made = Roll(A, LOCAL, ViewLog([View("x", 3, members or (A, B, C))]), NOW)
+def planner(*members: Member) -> NextViewPlanner:
+    made = NextViewPlanner(A, LOCAL, ViewLog([View("x", 3, members or (A, B, C))]), NOW)
     made.believe([claim(member) for member in (A, B, C, D)])
     return made
 
@@ -86,7 +86,7 @@ def test_a_member_keeps_its_place_without_a_store_that_is_not_the_others() -> No
 
 def test_no_run_is_admitted_twice_nor_an_older_one() -> None:
     log = ViewLog([View("x", 3, (A, B, D))])
-    made = Roll(A, LOCAL, log, NOW)
+    made = NextViewPlanner(A, LOCAL, log, NOW)
     assert made.apply(replace(D, labels={"x": "1"}), NOW)
     assert made.apply(replace(C, incarnation=20), NOW)
     assert not made.apply(replace(C, incarnation=19), NOW)
@@ -155,10 +155,10 @@ def test_who_has_not_spoken_yet_is_where_others_hear_it() -> None:
 def test_a_rank_is_the_place_among_those_who_can_answer() -> None:
     made = planner()
     made.believe([claim(A), claim(B, Status.DEAD), claim(C)])
-    agenda = make_proposal(made, (), (), NOW, is_pressing=False, me=C.identity)
-    assert (agenda.rank, agenda.desired, agenda.is_empty, agenda.is_departure) == (1, (A, C), False, False)
-    assert make_proposal(made, {A.identity}, (), NOW, is_pressing=False, me=C.identity).rank is None
-    assert make_proposal(made, (), (), NOW, is_pressing=False, me=None).is_empty
+    proposal = make_proposal(made, (), (), NOW, needs_view=False, me=C.identity)
+    assert (proposal.rank, proposal.desired, proposal.is_empty, proposal.is_departure) == (1, (A, C), False, False)
+    assert make_proposal(made, {A.identity}, (), NOW, needs_view=False, me=C.identity).rank is None
+    assert make_proposal(made, (), (), NOW, needs_view=False, me=None).is_empty
 
 
 def test_a_voter_that_came_back_with_its_record_can_answer() -> None:
@@ -166,18 +166,18 @@ def test_a_voter_that_came_back_with_its_record_can_answer() -> None:
     made = planner(A, kept, C)
     again = replace(kept, incarnation=7)
     made.believe([claim(A), claim(again), claim(C, Status.DEAD)])
-    assert make_proposal(made, (), (), NOW, is_pressing=False, me=A.identity).rank is None
+    assert make_proposal(made, (), (), NOW, needs_view=False, me=A.identity).rank is None
     made.apply(again, NOW)
-    assert make_proposal(made, (), (), NOW, is_pressing=False, me=A.identity).rank == 0
+    assert make_proposal(made, (), (), NOW, needs_view=False, me=A.identity).rank == 0
 
 
 def test_departures_are_of_the_proven_and_the_released() -> None:
     made = planner()
-    agenda = make_proposal(made, {B.identity}, (), NOW, is_pressing=False, me=A.identity)
-    assert agenda.is_departure
-    assert agenda.dead == (B.identity,)
+    proposal = make_proposal(made, {B.identity}, (), NOW, needs_view=False, me=A.identity)
+    assert proposal.is_departure
+    assert proposal.dead == (B.identity,)
     made.apply(D, NOW)
-    assert not make_proposal(made, {B.identity}, (), NOW, is_pressing=False, me=A.identity).is_departure
+    assert not make_proposal(made, {B.identity}, (), NOW, needs_view=False, me=A.identity).is_departure
 
 
 @pytest.mark.parametrize(

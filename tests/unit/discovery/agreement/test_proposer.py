@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.proposal_turn import Agenda
+from ringcast.discovery.agreement.proposal_turn import Proposal
 from ringcast.discovery.agreement.proposer import Proposer
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import (
@@ -24,7 +24,7 @@ from ringcast.discovery.profile import LOCAL
 NOW = 100.0
 A, B, C, D = (Member(name, f"{name}:1", {}, i) for i, name in enumerate("abcd"))
 VIEW = View("x", 3, (A, B, C))
-AGENDA = Agenda(VIEW, (A, B), is_pressing=False, is_departure=False, dead=(), rank=0)
+PROPOSAL = Proposal(VIEW, (A, B), needs_view=False, is_departure=False, dead=(), rank=0)
 FIRST = Ballot(1, "a", 0)
 
 
@@ -33,22 +33,24 @@ class Bench:
         self.proposer = Proposer(LOCAL, random.Random(1), lambda member: member.address)
         self.now = NOW
 
-    def consider(self, agenda: Agenda = AGENDA) -> list[AgreementMessage]:
-        return said(self.proposer.consider(agenda, A.identity, self.now))
+    def consider(self, proposal: Proposal = PROPOSAL) -> list[AgreementMessage]:
+        return said(self.proposer.consider(proposal, A.identity, self.now))
 
-    def wait(self, agenda: Agenda = AGENDA) -> list[AgreementMessage]:
+    def wait(self, proposal: Proposal = PROPOSAL) -> list[AgreementMessage]:
         """Advance to the next deadline and return the messages sent."""
         self.now = self.proposer.next_deadline()
-        return self.consider(agenda)
+        return self.consider(proposal)
 
-    def begun(self, agenda: Agenda = AGENDA) -> Bench:
-        assert self.consider(agenda) == []
-        assert [type(word) for word in self.wait(agenda)] == [Prepare] * 3
+    def begun(self, proposal: Proposal = PROPOSAL) -> Bench:
+        assert self.consider(proposal) == []
+        assert [type(message) for message in self.wait(proposal)] == [Prepare] * 3
         return self
 
-    def promised(self, member: Member, vote: Vote | None = None, agenda: Agenda = AGENDA) -> list[AgreementMessage]:
+    def promised(
+        self, member: Member, vote: Vote | None = None, proposal: Proposal = PROPOSAL
+    ) -> list[AgreementMessage]:
         message = Promised("x", 4, FIRST, vote)
-        return said(self.proposer.on_promised(message, member.identity, agenda, self.now))
+        return said(self.proposer.on_promised(message, member.identity, proposal, self.now))
 
     def accepted(self, member: Member) -> View | None:
         return self.proposer.on_accepted(Accepted("x", 4, FIRST), member.identity, VIEW)
@@ -63,25 +65,25 @@ def test_a_wish_settles_before_a_ballot_begins() -> None:
     bench.consider()
     assert bench.proposer.next_deadline() == NOW + LOCAL.settle
     bench.now += LOCAL.settle / 2
-    bench.consider(replace(AGENDA, desired=(A,)))
+    bench.consider(replace(PROPOSAL, desired=(A,)))
     assert bench.proposer.next_deadline() == pytest.approx(NOW + 1.5 * LOCAL.settle)
-    assert bench.consider(replace(AGENDA, desired=VIEW.members)) == []
+    assert bench.consider(replace(PROPOSAL, desired=VIEW.members)) == []
     assert bench.proposer.next_deadline() == float("inf")
 
 
 def test_wishes_that_never_settle_are_put_off_for_a_while_only() -> None:
     bench = Bench()
     for i in range(8):
-        bench.consider(replace(AGENDA, desired=(A,) if i % 2 else (A, B)))
+        bench.consider(replace(PROPOSAL, desired=(A,) if i % 2 else (A, B)))
         bench.now += LOCAL.settle * 0.8
     assert bench.proposer.ballots == 1
 
 
 def test_departures_settle_quickly_and_juniors_wait_longer() -> None:
     quick, junior = Bench(), Bench()
-    quick.consider(replace(AGENDA, is_departure=True))
+    quick.consider(replace(PROPOSAL, is_departure=True))
     assert quick.proposer.next_deadline() == NOW + LOCAL.settle_departure
-    junior.consider(replace(AGENDA, rank=1))
+    junior.consider(replace(PROPOSAL, rank=1))
     assert junior.proposer.next_deadline() >= NOW + LOCAL.settle + 0.75 * LOCAL.retry
 
 
@@ -108,20 +110,20 @@ def test_the_vote_of_the_highest_ballot_is_taken_over() -> None:
 def test_what_nobody_wishes_any_more_is_given_up_after_the_promises() -> None:
     bench = Bench().begun()
     bench.promised(A)
-    assert bench.promised(B, agenda=replace(AGENDA, desired=VIEW.members)) == []
+    assert bench.promised(B, proposal=replace(PROPOSAL, desired=VIEW.members)) == []
     assert bench.proposer.next_deadline() == float("inf")
     # But not if there has to be another view.
     bench = Bench().begun()
-    pressing = replace(AGENDA, desired=VIEW.members, is_pressing=True)
+    pressing = replace(PROPOSAL, desired=VIEW.members, needs_view=True)
     bench.promised(A)
-    assert bench.promised(B, agenda=pressing) == [Accept("x", 4, FIRST, View("x", 4, VIEW.members), ())] * 3
+    assert bench.promised(B, proposal=pressing) == [Accept("x", 4, FIRST, View("x", 4, VIEW.members), ())] * 3
 
 
 def test_silent_voters_are_asked_again() -> None:
     bench = Bench().begun()
     bench.promised(B)
     assert bench.consider() == []
-    again = bench.proposer.consider(AGENDA, A.identity, bench.proposer.next_deadline())
+    again = bench.proposer.consider(PROPOSAL, A.identity, bench.proposer.next_deadline())
     assert [effect.address for effect in again if isinstance(effect, Send)] == ["a:1", "c:1"]
     bench.promised(A)
     bench.accepted(B)
@@ -131,9 +133,9 @@ def test_silent_voters_are_asked_again() -> None:
 def test_after_a_refusal_comes_a_higher_ballot() -> None:
     bench = Bench().begun()
     nack = Nack("x", 4, FIRST, Ballot(7, "c", 0), ())
-    bench.proposer.on_nack(nack, AGENDA, bench.now)
-    bench.proposer.on_nack(nack, AGENDA, bench.now)
-    bench.proposer.on_nack(replace(nack, ballot=Ballot(0, "a", 0), promised=None), AGENDA, bench.now)
+    bench.proposer.on_nack(nack, PROPOSAL, bench.now)
+    bench.proposer.on_nack(nack, PROPOSAL, bench.now)
+    bench.proposer.on_nack(replace(nack, ballot=Ballot(0, "a", 0), promised=None), PROPOSAL, bench.now)
     assert bench.wait() == [Prepare("x", 4, Ballot(8, "a", 0), ())] * 3
     assert bench.promised(A) == []
     assert bench.accepted(A) is None
@@ -143,24 +145,24 @@ def test_after_a_refusal_comes_a_higher_ballot() -> None:
 
 def test_proof_that_comes_later_is_of_no_use_to_a_ballot() -> None:
     four = View("x", 3, (A, B, C, D))
-    agenda = Agenda(four, (A, B, C), is_pressing=False, is_departure=False, dead=(), rank=0)
+    proposal = Proposal(four, (A, B, C), needs_view=False, is_departure=False, dead=(), rank=0)
     bench = Bench()
-    bench.consider(agenda)
-    bench.wait(agenda)
-    bench.promised(A, agenda=agenda)
-    proven = replace(agenda, dead=(D.identity,))
-    assert bench.promised(B, agenda=proven) == []
+    bench.consider(proposal)
+    bench.wait(proposal)
+    bench.promised(A, proposal=proposal)
+    proven = replace(proposal, dead=(D.identity,))
+    assert bench.promised(B, proposal=proven) == []
     assert bench.consider(proven) == [Prepare("x", 4, Ballot(2, "a", 0), (D.identity,))] * 4
 
 
 def test_it_leaves_time_to_another_proposer() -> None:
     bench = Bench()
-    bench.proposer.back_off(AGENDA, NOW)
+    bench.proposer.back_off(PROPOSAL, NOW)
     assert bench.proposer.next_deadline() == float("inf")
     bench.consider()
-    bench.proposer.back_off(AGENDA, NOW + LOCAL.settle)
+    bench.proposer.back_off(PROPOSAL, NOW + LOCAL.settle)
     assert bench.proposer.next_deadline() >= NOW + LOCAL.settle + 0.75 * LOCAL.retry
     begun = Bench().begun()
     due = begun.proposer.next_deadline()
-    begun.proposer.back_off(AGENDA, begun.now)
+    begun.proposer.back_off(PROPOSAL, begun.now)
     assert begun.proposer.next_deadline() == due

@@ -9,7 +9,7 @@ import pytest
 
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.agreement.waiting_reason import Outlook, Patience
+from ringcast.discovery.agreement.waiting_reason import LogThrottle, WaitingReason
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Apply, Charter, Meet
 from ringcast.discovery.messages.claims import Claim
@@ -42,14 +42,14 @@ def founds(one: Agreement, until: float) -> bool:
 
 def test_a_voter_without_a_majority_names_whom_it_misses_and_the_way_out() -> None:
     one = core(Record(9, VIEW))
-    seen = one.outlook(NOW)
+    seen = one.waiting_reason(NOW)
     assert [(member.id, member.address) for member in seen.view.members] == [("m", "m:2"), ("b", "b:1"), ("c", "c:1")]
     for part in ("3 voters of view 5", "b (b:1), c (c:1)", "ringcast dissolve --node m:2 m"):
         assert part in seen.waits_for
     back = replace(C, incarnation=10, address="c:2")
     one.receive(Apply(VIEW.lineage, 5, back, Charter(drift_ppm=5000)), claim(back), NOW)
-    assert "to agree" in one.outlook(NOW).waits_for
-    assert one.outlook(NOW).view.members[-1].address == "c:2"
+    assert "to agree" in one.waiting_reason(NOW).waits_for
+    assert one.waiting_reason(NOW).view.members[-1].address == "c:2"
 
 
 def test_who_serves_waits_for_nothing() -> None:
@@ -61,20 +61,20 @@ def test_who_serves_waits_for_nothing() -> None:
                 if isinstance(answer, Send):
                     one.receive(answer.message, claim(ME), NOW)  # type: ignore[arg-type]
     assert one.is_serving(NOW)
-    assert one.outlook(NOW) == Outlook(one.view or VIEW)
+    assert one.waiting_reason(NOW) == WaitingReason(one.view or VIEW)
 
 
 @pytest.mark.parametrize(
-    ("founding", "word"),
+    ("founding", "phrase"),
     [
         (Founding(is_allowed=False), "bootstrap='join'"),
         (Founding(expect=5), "publishNotReadyAddresses"),
         (Founding(), "replies from other nodes"),
     ],
 )
-def test_who_is_in_no_view_says_what_would_bring_it_into_one(founding: Founding, word: str) -> None:
-    seen = core(founding=founding).outlook(NOW)
-    assert word in seen.waits_for
+def test_who_is_in_no_view_says_what_would_bring_it_into_one(founding: Founding, phrase: str) -> None:
+    seen = core(founding=founding).waiting_reason(NOW)
+    assert phrase in seen.waits_for
     assert seen.view == View("", 0, (ME,))
 
 
@@ -91,7 +91,7 @@ def test_an_operator_ends_the_wait_for_a_cluster_without_a_majority() -> None:
     silent, serving = (Meet(VIEW.lineage, 5, 3, is_serving, True, ("b:1", "c:1")) for is_serving in (False, True))
     one.receive(silent, claim(B), NOW)
     assert one.lineage == VIEW.lineage
-    assert "b:1, c:1" in one.outlook(NOW).waits_for
+    assert "b:1, c:1" in one.waiting_reason(NOW).waits_for
     one.dissolve("they are gone", NOW)
     one.receive(silent, claim(B), NOW)
     assert one.lineage is None
@@ -100,11 +100,11 @@ def test_an_operator_ends_the_wait_for_a_cluster_without_a_majority() -> None:
 
 
 def test_a_wait_is_told_after_a_while_and_seldom_again() -> None:
-    patience = Patience(5.0)
-    waits, other = Outlook(VIEW, "b"), Outlook(VIEW, "b and c")
-    assert [patience.word(waits, at) for at in (0.0, 4.9, 5.0, 6.0)] == ["", "", "b", ""]
-    assert [patience.word(other, at) for at in (7.0, 34.9, 35.0)] == ["", "", "b and c"]
-    assert [patience.word(other, at) for at in (70.0, 634.0, 635.0)] == ["", "", "b and c"]
-    assert patience.word(Outlook(VIEW), 640.0) == ""
-    assert [patience.word(waits, at) for at in (641.0, 646.0, 665.0)] == ["", "b", ""]
-    assert patience.word(replace(waits, view=replace(VIEW, lineage="another")), 700.0) == ""
+    throttle = LogThrottle(5.0)
+    waits, other = WaitingReason(VIEW, "b"), WaitingReason(VIEW, "b and c")
+    assert [throttle.due(waits, at) for at in (0.0, 4.9, 5.0, 6.0)] == ["", "", "b", ""]
+    assert [throttle.due(other, at) for at in (7.0, 34.9, 35.0)] == ["", "", "b and c"]
+    assert [throttle.due(other, at) for at in (70.0, 634.0, 635.0)] == ["", "", "b and c"]
+    assert throttle.due(WaitingReason(VIEW), 640.0) == ""
+    assert [throttle.due(waits, at) for at in (641.0, 646.0, 665.0)] == ["", "b", ""]
+    assert throttle.due(replace(waits, view=replace(VIEW, lineage="another")), 700.0) == ""

@@ -12,7 +12,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringcast.discovery.partitions import ring as module
-from ringcast.discovery.partitions.ring import VNODES, Key, Ring, _reach, check_key, foresee, key_hash, partition_of
+from ringcast.discovery.partitions.ring import (
+    VNODES,
+    Key,
+    Ring,
+    _reach,
+    check_key,
+    key_hash,
+    partition_of,
+    precompute_node,
+)
 from ringcast.discovery.partitions.table import PARTITIONS
 
 GOLDEN_KEYS: list[tuple[Key, int]] = [
@@ -167,7 +176,7 @@ def test_of_equal_distances_the_lower_id_owns(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_what_is_foreseen_is_not_computed_with_the_ring() -> None:
-    foresee("a node that comes")
+    precompute_node("a node that comes")
     before = _reach.cache_info().misses
     assert set(Ring(["a node that comes"]).owners) == {"a node that comes"}
     assert _reach.cache_info().misses == before
