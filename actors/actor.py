@@ -1,12 +1,10 @@
-"""`Actor`: what a user subclasses, and what the runtime reads from the class.
+"""The `Actor` base class, and the description that the runtime derives from each subclass.
 
-The body of an actor class is checked when the class is made, so that a mistake is a
-`TypeError` at its own line and not a surprise at the first call. What the runtime needs of a
-class is its `ActorType`: the name on the wire, the messages and the options. It is worked
-out at first use, for a class that travels by value is rebuilt empty and filled afterwards.
+An actor class is validated when it is defined, so a mistake raises `TypeError` at import rather than at the first call.
+Its `ActorType` is computed on first use, because a class sent by value is created empty and filled in afterwards.
 
-Every class that is defined is remembered (weakly): a node hosts the actor classes that its
-process has imported, and `on_defined` tells it of those that come later.
+All actor classes are tracked by weak reference. A node hosts those that its process has imported, and `on_defined`
+notifies it of later ones.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from ringcast.values import dataclass
 
 from .messages import HOOKS, HandlerOptions, Message, options_of
 from .moves import Reach, reach_of
-from .naming import BY_VALUE, NAME_MAX, find_class, travels_by_value, wire_name
+from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
 from .signatures import signature
 from .supervision import Fatal, OneForOne, Strategy
@@ -37,21 +35,7 @@ _RESERVED = frozenset({"context", "state", "schema"})
 
 @dataclass(frozen=True, slots=True)
 class ClassOptions:
-    """The class keywords of an actor class.
-
-    Attributes:
-        mailbox: Messages that may wait at one actor before senders do; at least 1.
-        idle_after: Seconds without a message after which a keyed actor is deactivated; None is never.
-        supervision: What this class does with the actors that it spawns that fail; of a keyed actor's own
-            failures, the backoff.
-        placement: Which members may run it: `Ring()` or `Labels(...)` for keyed actors; the default of
-            ``on=`` for spawned ones.
-        restart_on: Exceptions that fail the actor even when it was asked.
-        name: The type's name on the wire, if given; not inherited.
-        expose: Whether clients, which are no members of the cluster, may call the messages that the body
-            of this very class defines; ``@handler(expose=…)`` says otherwise for one. Not inherited: what a
-            subclass adds or overrides is closed until it says so itself.
-    """
+    """The class keywords of an actor class; `Actor` documents each of them."""
 
     mailbox: int = 1000
     idle_after: float | None = 300.0
@@ -67,13 +51,27 @@ _listeners: list[Callable[[], None]] = []
 
 
 class Actor:
-    """Subclass it; public ``async def`` methods are messages, handled one at a time.
+    """Base class of actors. Public ``async def`` methods are messages, handled one at a time.
 
-    Class keywords: ``mailbox``, ``idle_after``, ``supervision``, ``placement``, ``restart_on``,
-    ``name`` and ``expose``; see `ClassOptions`. Hooks: `on_start`, `on_stop`, `on_terminated`.
+    Do not instantiate an actor class. Get a keyed actor with ``node.ref(Counter, "hits")``, or start a spawned one with
+    `Node.spawn`. Override `on_start`, `on_stop` and `on_terminated` to follow its life cycle.
+
+    Options are class keywords, as in ``class Cart(Actor, mailbox=100)``:
+
+    * ``mailbox``: Number of messages that may queue at one actor before senders wait. Default 1000, at least 1.
+    * ``idle_after``: Seconds without a message before a keyed actor is deactivated. Default 300; None for never.
+    * ``supervision``: Strategy for restarting the actor's children. Its backoff also applies to a keyed actor's own
+      failures. Default ``OneForOne()``.
+    * ``placement``: Where the actor runs: ``Ring()`` (the default) or ``Labels(...)`` for a keyed actor. For a spawned
+      actor, the default of ``on=``.
+    * ``restart_on``: Tuple of exception classes that fail the actor even when a caller receives the exception.
+    * ``name``: The class's name on the wire. Default ``module:qualname``; not inherited.
+    * ``expose``: Whether clients may call the messages defined in this class's body. Default False.
+      ``@handler(expose=…)`` overrides it for one message. Not inherited: a subclass must itself expose the messages
+      that it adds or overrides.
 
     Attributes:
-        context: The actor's door to the runtime; there before ``__init__`` runs.
+        context: The actor's interface to the runtime; set before ``__init__`` runs.
     """
 
     context: Context
@@ -90,19 +88,19 @@ class Actor:
             listener()
 
     async def on_start(self) -> None:
-        """Run before the first message; a failure here fails the activation."""
+        """Run before the first message of an activation. An exception here fails the activation."""
 
     async def on_stop(self, reason: str) -> None:
         """Run after the last message of an activation.
 
         Args:
-            reason: ``failed``, ``ended`` (it stopped itself), ``restarting`` (it is started again with a
-                sibling or its supervisor), ``stopped`` (by its parent or from outside), ``leaving`` or ``lost``
-                (its node); for keyed actors also ``idle`` and ``moved``.
+            reason: ``failed``, ``ended`` (the actor stopped itself), ``restarting`` (along with a sibling or its
+                supervisor), ``stopped`` (by its parent or from outside), ``leaving`` (its node leaves the cluster) or
+                ``lost`` (its node was lost). For keyed actors also ``idle`` and ``moved``.
         """
 
     async def on_terminated(self, ref: Any, reason: str) -> None:
-        """Run once when an actor that this one watches has ended."""
+        """Run once when an actor watched with `Context.watch` has ended permanently."""
 
 
 def _checked_options(cls: type[Actor], keywords: dict[str, Any]) -> ClassOptions:
@@ -142,11 +140,11 @@ def _checked_options(cls: type[Actor], keywords: dict[str, Any]) -> ClassOptions
 
 
 def _check_body(cls: type[Actor]) -> None:
-    whole = f"{cls.__module__}:{cls.__qualname__}"
-    if len(whole) > NAME_MAX - BY_VALUE and cls.__class_options__.name is None:
+    full_name = f"{cls.__module__}:{cls.__qualname__}"
+    if len(full_name) > NAME_MAX - NAME_RESERVE and cls.__class_options__.name is None:
         raise TypeError(
-            f"class {whole[:60]}… has a name of {len(whole)} characters, and on the wire it may have "
-            f"{NAME_MAX - BY_VALUE}: give it the class keyword name=…"
+            f"class {full_name[:60]}… has a name of {len(full_name)} characters, and on the wire it may have "
+            f"{NAME_MAX - NAME_RESERVE}: give it the class keyword name=…"
         )
     for name, value in vars(cls).items():
         if len(name) > NAME_MAX:
@@ -155,7 +153,7 @@ def _check_body(cls: type[Actor]) -> None:
             )
         where = f"{cls.__qualname__}.{name}"
         if name in _RESERVED and callable(value) and (name == "context" or cls.__is_durable__):
-            raise TypeError(f"{where}: the name is the runtime's own door into the actor; choose another")
+            raise TypeError(f"{where}: the name is reserved by the runtime; choose another")
         if name == "__init__" and inspect.iscoroutinefunction(value):
             raise TypeError(f"{where} cannot be awaited: make it a plain `def`, and await in `async def on_start`")
         if name.startswith("_") or isinstance(value, (staticmethod, classmethod)) or name in _PLAIN_ALLOWED:
@@ -167,10 +165,10 @@ def _check_body(cls: type[Actor]) -> None:
             )
         is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
         if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value):
-            raise TypeError(f"{where} is no hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
+            raise TypeError(f"{where} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
         if name in HOOKS and is_async:
             _check_hook(where, name, value)
-        is_wrapped = callable(value) and inspect.ismethoddescriptor(value)  # by `functools.cache`, say
+        is_wrapped = callable(value) and inspect.ismethoddescriptor(value)  # e.g. by `functools.cache`
         if (inspect.isfunction(value) or is_wrapped) and not is_async:
             raise TypeError(
                 f"{where} is a plain function, which cannot be a message: make it `async def {name}`, "
@@ -179,29 +177,29 @@ def _check_body(cls: type[Actor]) -> None:
 
 
 def _check_hook(where: str, name: str, function: Callable[..., Any]) -> None:
-    """Refuse a hook that could not be called as the runtime does; nobody would see it before that."""
-    takes = list(signature(getattr(Actor, name)).parameters)
+    """Reject a hook with the wrong signature, which would otherwise fail only when the runtime calls it."""
+    parameters = list(signature(getattr(Actor, name)).parameters)
     if inspect.isasyncgenfunction(function):
-        raise TypeError(f"{where} yields, and the runtime awaits it: leave the `yield` away")
+        raise TypeError(f"{where} yields, and the runtime awaits it: remove the `yield`")
     try:
-        signature(function).bind(*takes)
+        signature(function).bind(*parameters)
     except TypeError as error:
-        raise TypeError(f"{where}: {error}; it is called as `{name}({', '.join(takes[1:])})`") from None
+        raise TypeError(f"{where}: {error}; it is called as `{name}({', '.join(parameters[1:])})`") from None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ActorType:
-    """What the runtime knows of an actor class.
+    """The runtime's description of an actor class.
 
     Attributes:
         cls: The class.
-        name: The name on the wire and on the ring.
-        messages: By method name, inherited ones included.
+        name: The name on the wire and on the hash ring.
+        messages: The messages by method name, including inherited ones.
         options: The class keywords.
         required: Names of the constructor's required parameters.
-        by_value: Whether the class is shipped (cloudpickle) rather than imported.
-        can_travel: False for a class by value that cannot be pickled: it runs in its own process only.
-        failures: Exceptions that fail the actor even when it was asked.
+        by_value: Whether the class is sent with cloudpickle rather than imported.
+        can_travel: False for a by-value class that cannot be pickled, and so runs only in this process.
+        failures: Exceptions that fail the actor even when a caller receives them.
     """
 
     cls: type[Actor]
@@ -245,18 +243,20 @@ def _read(cls: type[Actor]) -> ActorType:
         if base in (Actor, object):
             continue
         own: ClassOptions | None = vars(base).get("__class_options__")
-        opens = own is not None and own.expose
+        class_exposes = own is not None and own.expose
         for attribute, value in vars(base).items():
             messages.pop(attribute, None)
             if attribute.startswith("_") or attribute in HOOKS:
                 continue
             streams = inspect.isasyncgenfunction(value)
             if streams or inspect.iscoroutinefunction(value):
-                said = options_of(value)
-                is_exposed = opens if said.expose is None else said.expose
+                handler_options = options_of(value)
+                is_exposed = class_exposes if handler_options.expose is None else handler_options.expose
                 is_saved = cls.__is_durable__
                 reach = Reach.ANYTHING if is_saved else reach_of(value, cls)
-                messages[attribute] = Message(name, attribute, value, streams, said, is_exposed, is_saved, reach)
+                messages[attribute] = Message(
+                    name, attribute, value, streams, handler_options, is_exposed, is_saved, reach
+                )
     required: tuple[str, ...] = ()
     if cls.__init__ is not object.__init__:
         required = tuple(
@@ -270,12 +270,12 @@ def _read(cls: type[Actor]) -> ActorType:
 
 
 def unknown_message(class_name: str, name: str) -> Message:
-    """Return a message of which only the names are known, for a class that is not in this process."""
+    """Return a `Message` without a handler, for a class that this process has not imported."""
     return Message(class_name, name, None, False, HandlerOptions())
 
 
 def forget_class(cls: type[Actor]) -> None:
-    """Forget that a class was defined: it is a base of actors, which no node hosts by itself."""
+    """Stop tracking a base class, so that nodes do not host it."""
     _defined.discard(cls)
 
 
@@ -284,7 +284,7 @@ def imported_types() -> Iterator[ActorType]:
     for cls in sorted(_defined, key=lambda cls: (cls.__module__, cls.__qualname__)):
         if inspect.isabstract(cls) or travels_by_value(cls):
             continue
-        # A class that was replaced (a reloaded module), or that is only half made, is not it.
+        # Skip classes that a module reload has replaced, or that are still being defined.
         if find_class(wire_name(cls)) is cls:
             yield actor_type(cls)
 
@@ -295,6 +295,6 @@ def defined_modules() -> set[str]:
 
 
 def on_defined(listener: Callable[[], None]) -> Callable[[], None]:
-    """Call `listener` (from any thread) whenever an actor class is defined; return what ends that."""
+    """Call `listener`, from any thread, whenever an actor class is defined. Return a function that unsubscribes it."""
     _listeners.append(listener)
     return lambda: _listeners.remove(listener)

@@ -1,10 +1,9 @@
-"""Who an error belongs to.
+"""The rule that decides whether a handler's exception goes to the caller, the supervisor, or both.
 
-Errors belong to whoever waits for them. An asked message has somebody who waits: its error is
-raised there, and the actor goes on. A told message, a hook and a timer have nobody: the error is a
-failure of the actor, and its supervisor decides. Errors that the actor's author has named
-(subclasses of `Fatal`, and ``restart_on``) are both. Arguments that the handler does not take are
-the sender's own mistake; nothing has run, so nothing of the actor can be broken.
+* In an ask, the exception is raised at the caller and the actor keeps running.
+* A tell, a hook or a timer has no waiting caller, so the actor fails and its supervisor decides.
+* Subclasses of `Fatal` and the classes in ``restart_on`` fail the actor in an ask too.
+* Wrong arguments never fail the actor: the handler has not run, so the state is intact.
 
 References:
     Armstrong. "Making reliable distributed systems in the presence of software errors". 2003,
@@ -17,24 +16,24 @@ import enum
 
 
 class Blame(enum.Flag):
-    """Who hears of an error."""
+    """The recipients of an exception."""
 
     NOBODY = 0
-    """The sender has gone on, and nothing has run: a dead letter."""
+    """No caller waits and the handler has not run: the message becomes a dead letter."""
     CALLER = 1
-    """It is raised where somebody waits for the answer."""
+    """The exception is raised at the waiting caller."""
     SUPERVISOR = 2
-    """It is a failure of the actor."""
+    """The actor fails, and its supervisor is notified."""
 
 
 def blame(error: BaseException, *, is_asked: bool, has_run: bool, failures: tuple[type[BaseException], ...]) -> Blame:
-    """Return who hears of an error that came out of a message.
+    """Return the recipients of an exception raised while handling a message.
 
     Args:
-        error: What came out.
-        is_asked: Whether somebody waits for the answer.
-        has_run: Whether the handler was entered; False if it does not take the arguments.
-        failures: What fails the actor in any case: `Fatal`, and the ``restart_on`` of its class.
+        error: The exception.
+        is_asked: Whether a caller waits for the reply.
+        has_run: Whether the handler was entered; False if the arguments did not match its signature.
+        failures: Exceptions that always fail the actor: `Fatal` and the class's ``restart_on``.
     """
     caller = Blame.CALLER if is_asked else Blame.NOBODY
     if has_run and (not is_asked or isinstance(error, failures)):

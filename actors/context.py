@@ -1,4 +1,4 @@
-"""`Context`: an actor's only door to the runtime."""
+"""`Context`: an actor's interface to the runtime."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ A = TypeVar("A")
 
 
 class Timer:
-    """A told message to come; `cancel()` ends it, any number of times."""
+    """A handle to a message scheduled with `Context.after` or `Context.every`."""
 
     __slots__ = ("_cancel",)
 
     def __init__(self, cancel: Callable[[], None]) -> None:
-        """Keep what ends it."""
+        """Wrap the function that cancels the timer."""
         self._cancel = cancel
 
     def cancel(self) -> None:
-        """Send no more; a message that is already in the mailbox is still handled."""
+        """Stop the timer; safe to call repeatedly. A message already in the mailbox is still handled."""
         self._cancel()
 
 
 class Activation(Protocol):
-    """What a context needs of the activation behind it (the runtime's cell)."""
+    """The runtime operations to which a `Context` delegates."""
 
     @property
     def key(self) -> Any: ...  # noqa: D102
@@ -61,30 +61,30 @@ class Activation(Protocol):
     async def forget(self, name: str) -> bool: ...  # noqa: D102
 
 
-class Opener(Protocol):
-    """What has the door of an activation (the runtime's cell); many actors never go through theirs."""
+class ActivationProvider(Protocol):
+    """Provides an `Activation` on demand, because many actors never use their context. The runtime's cell is one."""
 
     def door(self) -> Activation:
-        """Return what stands behind the context."""
+        """Return the object that implements the context's operations."""
         ...
 
 
 class Context:
-    """The runtime, as one actor sees it; ``self.context``, there before ``__init__`` runs."""
+    """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
-    __slots__ = ("_opener",)
+    __slots__ = ("_provider",)
 
-    def __init__(self, opener: Opener) -> None:
-        """Belong to one activation."""
-        self._opener = opener
+    def __init__(self, provider: ActivationProvider) -> None:
+        """Bind the context to one activation."""
+        self._provider = provider
 
     def __reduce__(self) -> NoReturn:
-        """Refuse to travel."""
-        raise TypeError("a context is its actor's own; pass `self.context.me`")
+        """Raise `TypeError`: a context cannot be pickled or sent."""
+        raise TypeError("a context cannot be sent or pickled; pass `self.context.me`")
 
     @property
     def _activation(self) -> Activation:
-        return self._opener.door()
+        return self._provider.door()
 
     @property
     def key(self) -> Any:
@@ -98,7 +98,7 @@ class Context:
 
     @property
     def parent(self) -> Any:
-        """The ref of the actor that spawned this one; None for others."""
+        """The ref of the actor that spawned this one, or None if no actor did."""
         return self._activation.parent
 
     @property
@@ -110,8 +110,8 @@ class Context:
     def epoch(self) -> int:
         """The fencing token of this activation, an int of at most 63 bits.
 
-        It grows with every activation of the same key: hand it to outside systems that can
-        refuse what an older activation sends.
+        The epoch increases with every activation of the same key. Pass it to external systems so that they can reject
+        requests from an older activation.
         """
         return self._activation.epoch
 
@@ -122,9 +122,9 @@ class Context:
 
     @property
     def caller(self) -> Identity | None:
-        """The client for which the running handler was called; None for calls from inside the cluster.
+        """The identity of the client that sent the current message; None for calls from inside the cluster.
 
-        What the handler calls in turn it calls on the actor's own authority: there it is None again.
+        The identity is not propagated: actors that this handler calls see None.
         """
         return self._activation.caller
 
@@ -143,43 +143,46 @@ class Context:
         return cast(A, await self._activation.spawn(props, name, restart, on))
 
     async def stop(self, ref: object) -> None:
-        """Stop an actor for good; ``context.me`` ends this one after the running turn."""
+        """Stop an actor permanently. ``stop(context.me)`` stops this actor after the current turn."""
         await self._activation.stop(ref)
 
     async def watch(self, ref: object) -> None:
-        """Have `on_terminated(ref, reason)` called once when that actor has ended for good."""
+        """Watch an actor: this actor's `Actor.on_terminated` runs once when `ref` has ended permanently."""
         await self._activation.watch(ref)
 
     def after(self, seconds: float, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
-        """Tell this actor a message of its own in `seconds`: ``context.after(5, self.flush)``."""
-        return self._activation.timer(seconds, None, _bound(method, kwargs), args)
+        """Send this actor one of its own messages after `seconds`: ``context.after(5, self.flush)``.
+
+        Only positional arguments are supported. For a timer that survives restarts, see `remind`.
+        """
+        return self._activation.timer(seconds, None, _without_kwargs(method, kwargs), args)
 
     def every(self, seconds: float, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
-        """Tell this actor a message of its own every `seconds`.
+        """Send this actor one of its own messages every `seconds`: ``context.every(5, self.flush)``.
 
-        A tick that would pile up behind its predecessor is skipped.
+        A tick is skipped while the previous one is pending. Only positional arguments are supported.
         """
-        return self._activation.timer(seconds, seconds, _bound(method, kwargs), args)
+        return self._activation.timer(seconds, seconds, _without_kwargs(method, kwargs), args)
 
     async def save(self) -> None:
-        """Save a durable actor's state now, and let go what the turn has told, spawned and timed so far.
+        """Save a durable actor's state now, and release the tells, spawns and timers held back so far in this turn.
 
-        What the handler does afterwards is a transaction of its own.
+        The rest of the handler is a new transaction.
 
         Raises:
-            StoreError: If it was not saved, or nobody knows: let it pass, and the turn is undone.
-            RuntimeError: Outside of a turn, or in a `read_only` one.
+            StoreError: If the save failed or its outcome is unknown. Let it propagate to roll the turn back.
+            RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable.
         """
         await self._activation.save()
 
     async def delete_state(self) -> None:
-        """Begin anew: the state is the initial one, and with the turn's save nothing is stored any more.
+        """Reset a durable actor to its initial state, and delete the stored state when the turn commits.
 
-        Reminders are forgotten, too; replies to idempotency keys are not, so that a retry finds its reply.
+        Reminders are deleted too. Replies recorded for idempotency keys are kept, so a retry still gets its reply.
 
         Raises:
-            RuntimeError: Outside of a turn, or in a `read_only` one.
+            RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable.
         """
         await self._activation.delete_state()
@@ -187,37 +190,39 @@ class Context:
     async def remind(
         self, name: str, when: At | Every, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs
     ) -> None:
-        """Tell this actor a message of its own, after any restart or move: ``remind("renew", Every(60), self.renew)``.
+        """Schedule a message to this actor that survives restarts and moves.
 
-        The reminder is saved with the turn. Each tick is a transaction: a tick whose turn was saved does not run
-        again; one that fails, or is lost with its node, does.
+        For example: ``await self.context.remind("renew", Every(60), self.renew)``.
+
+        The reminder is saved when the turn commits. Each tick is a transaction: a committed tick never runs again, and
+        a tick that fails or is lost with its node is retried.
 
         Args:
-            name: Names it; another one of that name is replaced. An `Every` that says the same as before goes on
-                as it was, so `on_start` may say it each time.
-            when: `At` a time, or `Every` so many seconds.
-            method: A message of the actor itself, such as ``self.renew``.
-            args: What the message is told with.
-            kwargs: None: there are positional arguments only.
+            name: Identifies the reminder, and replaces any other of that name. An unchanged `Every` reminder keeps its
+                schedule, so it is safe to set it in `on_start`.
+            when: `At` for a single time, or `Every` for a period.
+            method: One of this actor's messages, such as ``self.renew``.
+            args: Positional arguments for the message.
+            kwargs: Not supported; must be empty.
 
         Raises:
             CodecError: If an argument cannot be stored.
-            RuntimeError: Outside of a turn, or in a `read_only` one.
-            TypeError: If the actor is not durable, or an argument is none.
+            RuntimeError: If called outside a turn or from a `read_only` handler.
+            TypeError: If the actor is not durable, or an argument is invalid.
         """
-        await self._activation.remind(name, when, _bound(method, kwargs), args)
+        await self._activation.remind(name, when, _without_kwargs(method, kwargs), args)
 
     async def forget(self, name: str) -> bool:
-        """Forget a reminder with the turn's save; return whether there was one of that name.
+        """Delete the named reminder when the turn commits. Return whether it existed.
 
         Raises:
-            RuntimeError: Outside of a turn, or in a `read_only` one.
+            RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable.
         """
         return await self._activation.forget(name)
 
 
-def _bound(method: Callable[..., Any], kwargs: dict[str, Any]) -> Callable[..., Any]:
+def _without_kwargs(method: Callable[..., Any], kwargs: dict[str, Any]) -> Callable[..., Any]:
     if kwargs:
         raise TypeError("a timer's message takes positional arguments only")
     return method

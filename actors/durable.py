@@ -1,13 +1,7 @@
-"""`DurableActor`: an actor whose state outlives it.
+"""`DurableActor`, and the validation of its subclasses.
 
-A message to a durable actor is a transaction. When the handler returns, the state is saved, if it changed,
-and then the reply is sent; when it raises, the state is what it was at the last save. What the handler told,
-spawned and timed leaves after the save, so nobody hears of a turn that never was. Asks leave at once: their
-answers are needed. They are not undone.
-
-What a class says of its state is checked when the class is made: which type it is (``DurableActor[Balance]``),
-that it can begin (``Balance()``, or `initial_state`), and that no handler shares a turn: a transaction that is
-open in two turns at once could neither be saved nor undone alone.
+A subclass must declare its state type and be able to create an initial state. Handlers that write must not interleave:
+two turns that share the state could not be committed or rolled back separately.
 """
 
 from __future__ import annotations
@@ -28,15 +22,20 @@ _PLAIN = ("initial_state", "migrate")
 
 
 class DurableActor(Actor, Generic[S]):
-    """Subclass it with the type of its state: ``class Account(DurableActor[Balance], name="bank.Account")``.
+    """Base class of actors whose state is stored, and so survives restarts and moves.
 
-    The state is a dataclass, a pydantic model, a msgspec Struct, or anything made of plain values. Other attributes
-    are neither saved nor restored. Give the class a ``name=``: its rows are found by it, and the default changes
-    with the module's name.
+    Subclass it with the type of the state: ``class Account(DurableActor[Balance], name="bank.Account")``. The state is
+    a dataclass, a pydantic model, a msgspec Struct, or any structure of plain values. Other attributes are neither
+    saved nor restored. Set ``name=``: stored state is looked up by it, and the default changes if the module is
+    renamed.
+
+    Each message is a transaction. When the handler returns, changed state is saved before the reply is sent. When the
+    handler raises, the state rolls back to the last save. Tells, spawns and timers take effect only after the save.
+    Asks are sent immediately and are not rolled back.
 
     Attributes:
-        state: The state, there before ``__init__`` runs. Change it in place, or set another one.
-        schema: The version of the state's form. Raise it when stored states have to be changed by `migrate`.
+        state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
+        schema: The schema version of the state. Increase it when `migrate` must convert stored state.
     """
 
     state: S
@@ -46,29 +45,29 @@ class DurableActor(Actor, Generic[S]):
     __state_parameter__: ClassVar[Any] = _STATE
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        """Check what the class says of its state."""
+        """Validate the state type, schema and handlers of a new subclass."""
         super().__init_subclass__(**keywords)
         _find_state_type(cls)
         _check(cls)
 
     def initial_state(self) -> S:
-        """Return the state of an actor that has none stored: by default the state's type, called without arguments."""
+        """Return the state to use when none is stored. The default calls the state type without arguments."""
         return cast("S", type(self).__state_type__())
 
     def migrate(self, old: Any, schema: int) -> Any:
-        """Change a stored state of an older form; called when its `schema` is lower than the class's.
+        """Convert stored state whose schema version is lower than the class's `schema`.
 
         Args:
-            old: The fields of a record, by name, as a dict; any other state as it was.
-            schema: The version of its form.
+            old: The stored state. A record (such as a dataclass or model) is passed as a dict of its fields.
+            schema: The version with which the state was stored.
 
         Returns:
-            The state, or for a record the dict of its fields: missing ones get their defaults.
+            The new state. For a record this may be a dict of fields; missing fields get their defaults.
         """
         return old
 
 
-forget_class(DurableActor)  # it is a base of actors, and no actor that a node could host
+forget_class(DurableActor)  # a base class, which nodes do not host
 
 
 def _find_state_type(cls: type[DurableActor[Any]]) -> None:
@@ -104,15 +103,17 @@ def _check(cls: type[DurableActor[Any]]) -> None:
     if kind is None and cls.__state_parameter__ is _STATE and Generic not in cls.__bases__:
         raise TypeError(f"class {name}: say what its state is, such as DurableActor[Balance]")
     if isinstance(kind, str) or type(kind).__name__ == "ForwardRef":
-        raise TypeError(f"class {name}: its state's type is named by a string; define the type first, and give itself")
+        raise TypeError(
+            f"class {name}: its state's type is named by a string; define the type first, and drop the quotes"
+        )
     if (
         kind is not None
         and cast("Any", cls).initial_state is cast("Any", DurableActor).initial_state
-        and not _begins(kind)
+        and not _needs_no_arguments(kind)
     ):
         shown = getattr(kind, "__qualname__", kind)
         raise TypeError(
-            f"class {name}: {shown} cannot be made without arguments, so say how it begins: "
+            f"class {name}: {shown} cannot be made without arguments, so define the initial state: "
             f"`def initial_state(self) -> {shown}`"
         )
 
@@ -121,7 +122,7 @@ def _check_handler(where: str, function: Callable[..., Any]) -> None:
     options = options_of(function)
     if options.reentrant:
         raise TypeError(
-            f"{where} is reentrant, and a turn of a durable actor is a transaction, which nothing may enter: "
+            f"{where} is reentrant, and a turn of a durable actor is a transaction, which cannot be interleaved: "
             f"leave out reentrant=True, or make the handler read_only"
         )
     if inspect.isasyncgenfunction(function) and not options.read_only:
@@ -131,13 +132,13 @@ def _check_handler(where: str, function: Callable[..., Any]) -> None:
         )
 
 
-def _begins(kind: Any) -> bool:
-    """Say whether a state can be made without arguments."""
+def _needs_no_arguments(kind: Any) -> bool:
+    """Return whether a state type can be called without arguments."""
     if not callable(kind):
         return False
     try:
         parameters = signature(kind).parameters.values()
-    except (TypeError, ValueError):  # of many a built-in type nobody knows; they can
+    except (TypeError, ValueError):  # many built-in types have no signature, and need no arguments
         return True
     return all(
         parameter.default is not parameter.empty or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)

@@ -1,7 +1,6 @@
-"""Messages: the public ``async def`` methods of an actor class, and what `@handler` says of them.
+"""Messages (the public ``async def`` methods of an actor class) and the `handler` decorator.
 
-A `Message` is made once per method and class. It is the unit that everything else counts in:
-a ref offers one ask per message, a link gives each a number, a mailbox holds calls of them.
+There is one `Message` per class and method. Refs, links and mailboxes all use it to identify the target of a call.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ HOOKS = frozenset({"on_start", "on_stop", "on_terminated"})
 """Methods that the runtime calls; they are not messages."""
 
 LONGEST = 366 * 24 * 3600.0
-"""Seconds: a limit that is given as more, such as infinity, is this long. It has to fit on the wire."""
+"""The maximum timeout in seconds. Longer ones, including infinity, are clamped so that they fit on the wire."""
 
 _numbers = itertools.count(1)
 
 
 @dataclass(frozen=True, slots=True)
 class HandlerOptions:
-    """What `@handler(...)` says of one method; see `handler`."""
+    """The options given to `handler` for one method."""
 
     timeout: float | None = None
     read_only: bool = False
@@ -44,18 +43,17 @@ class Message:
     Attributes:
         class_name: The actor class's name on the wire.
         name: The method's name.
-        function: The handler, unbound; None where only the name is known (the class is not here).
+        function: The unbound handler; None if this process has not imported the class.
         streams: Whether the reply is a stream of items.
-        options: What `@handler` said.
-        is_exposed: Whether clients, which are no members, may send it.
-        is_transaction: Whether a turn of it is a durable actor's, which is saved or undone.
-        reach: What the code of its handler may do; see `moves`.
-        only_moves: Whether its handler does nothing but move values, and runs no code but its own.
-        only_computes: Whether it does nothing but that, and compute with them.
-        number: This process's number for the message; it stands for both names on a link.
-        is_plain: Whether a turn of it needs nothing special: no stream, no limit of its own, exclusive,
-            nothing to save.
-        may_begin: Whether a turn of it may begin where the message comes from: a plain one, or one that is only saved.
+        options: The `handler` options.
+        is_exposed: Whether clients may send the message.
+        is_transaction: Whether the actor is durable, so that each turn is committed or rolled back.
+        reach: The operations that the handler's bytecode may perform; see `moves`.
+        only_moves: Whether the handler only loads and stores values, and runs no other code.
+        only_computes: Whether the handler at most loads, stores and computes with values.
+        number: A process-local id, sent on links instead of the class and method names.
+        is_plain: Whether a turn can take the fast path: no stream, timeout, `read_only` or transaction.
+        may_begin: Whether a turn may start inline on delivery. Like `is_plain`, but allows a transaction.
     """
 
     class_name: str
@@ -73,7 +71,7 @@ class Message:
     only_computes: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        """Work out what the hot path asks."""
+        """Precompute the flags that the hot path reads."""
         options = self.options
         plain = self.function is not None and not self.streams and not options.read_only and options.timeout is None
         object.__setattr__(self, "only_moves", self.reach <= Reach.MOVES)
@@ -103,24 +101,25 @@ def handler(
     cancellable: bool = False,
     expose: bool | None = None,
 ) -> Any:
-    """Give options to a message of an actor class; the function's own type is unchanged.
+    """Set options on a message of an actor class: ``@handler(read_only=True)``.
+
+    The decorator is optional, and returns the method unwrapped.
 
     Args:
-        function: The method, when used without parentheses.
-        timeout: Seconds: the default limit of an ask, and how long the handler may run before
-            it is cancelled.
-        read_only: It changes nothing, so it may interleave with other read-only handlers, and
-            is sent again when a node is lost. A read-only stream holds no turn.
-        reentrant: A chain of calls that comes back to the waiting actor may enter here.
-        cancellable: Cancelling the call cancels the running handler.
-        expose: Whether clients, which are no members of the cluster, may call it; default is what the
-            class says that defines it (``class Cart(Actor, expose=True)``), and that is False.
+        function: The method, when the decorator is used without parentheses.
+        timeout: Seconds the handler may run before it is cancelled; also the default timeout of an ask.
+        read_only: Declare that the handler changes nothing. It may then interleave with other read-only handlers, and
+            the call is retried when a node is lost. A read-only stream does not block other messages.
+        reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
+            `CallCycle`.
+        cancellable: Cancel the running handler when the call is cancelled.
+        expose: Whether clients may call the handler. Defaults to the ``expose`` keyword of the defining class, which is
+            False unless set.
 
     Raises:
-        TypeError: At once, when `timeout` is not a positive number, `expose` is no bool, or the target
-            is no function.
+        TypeError: If `timeout` is not a positive number, `expose` is not a bool, or the target is not a function.
     """
-    if timeout is not None and not is_limit(timeout):
+    if timeout is not None and not is_timeout(timeout):
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
     if expose not in (None, True, False):
         raise TypeError(f"@handler(expose={expose!r}): give True or False, or leave it to the class")
@@ -136,12 +135,12 @@ def handler(
     return mark if function is None else mark(function)
 
 
-def is_limit(value: object) -> bool:
-    """Say whether a value is a positive number of seconds."""
+def is_timeout(value: object) -> bool:
+    """Return whether `value` is a positive number of seconds."""
     return isinstance(value, (int, float)) and not isinstance(value, bool) and value > 0
 
 
 def options_of(function: Callable[..., Any]) -> HandlerOptions:
-    """Return what `@handler` said of a function, or the defaults."""
+    """Return a function's `handler` options, or the defaults."""
     found: HandlerOptions = getattr(function, "__handler_options__", HandlerOptions())
     return found

@@ -1,18 +1,15 @@
-"""The names of classes on the wire, and classes that travel themselves.
+"""Wire names of classes, and classes that are sent by value.
 
-Two processes agree on a class by its name, ``module:qualname``. Two kinds of classes have no
-name that another process could look up, and are treated apart:
+Processes identify a class as ``module:qualname``. Two kinds of classes need special handling:
 
-* A class of ``__main__`` goes by the module name under which its script can be imported
-  elsewhere. In its own process that name maps back to ``__main__``, so that the script is
-  never imported a second time beside itself.
-* A class of a function, a notebook, a REPL or ``python -c`` travels *by value*: as the blob
-  that cloudpickle makes of it. Its name ends in the digest of that blob
-  (``module:qualname@digest``), so an edited notebook cell is another class, and whoever
-  receives a blob can check that it is the one that was named.
+* A class in ``__main__`` uses the module name under which other processes can import the script. In the script's own
+  process that name maps back to ``__main__``, so the script is never imported twice.
+* A class defined in a function, a notebook, a REPL or ``python -c`` is sent *by value*, as a cloudpickle blob. Its name
+  ends in the blob's digest (``module:qualname@digest``). An edited notebook cell therefore defines a different class,
+  and the receiver can verify the blob against the name.
 
-Looking a class up never imports anything by itself: what a peer names must not decide which
-code runs here. `import_class` does import, and is for whoever trusts the peer anyway.
+`find_class` never imports, because a name from a peer must not decide which code runs. `import_class` does import, and
+is only for trusted peers.
 """
 
 from __future__ import annotations
@@ -34,10 +31,10 @@ from ringcast.errors import CodecError
 from .bytecode import stamped, unstamped
 
 NAME_MAX = 256
-"""Characters of the name of a class, or of a message, on the wire."""
+"""Maximum length of a class or message name on the wire, in characters."""
 
-BY_VALUE = 32
-"""Of these, what is left for a digest, and for a longer name of the script's module."""
+NAME_RESERVE = 32
+"""Characters of `NAME_MAX` reserved for a digest, or for the module name that replaces ``__main__``."""
 
 MAIN_MODULES = frozenset({"__main__", "__mp_main__"})
 """The module of the script, and its name in a child that multiprocessing has spawned."""
@@ -48,7 +45,7 @@ _RELEASED_NAMES = {
     "ringcast.runtime.registry.registry:HasEnded": "ringcast.runtime.register:HasEnded",
     "ringcast.runtime.supervision.supervisor_side:TooManyRestarts": "ringcast.runtime.supervision:TooManyRestarts",
 }
-"""The names of ringcast's own classes in stored data and on the wire, by the place where each class is defined."""
+"""Stable names of ringcast's own classes in stored data and on the wire, keyed by where each class is defined."""
 
 _DEFINED_AT = {released: place for place, released in _RELEASED_NAMES.items()}
 
@@ -60,11 +57,11 @@ def wire_name(cls: type, explicit: str | None = None) -> str:
     """Return the name under which other processes know `cls`.
 
     Args:
-        cls: Any class; one that travels by value is pickled the first time.
-        explicit: A name given by the class's author, which wins.
+        cls: Any class. A by-value class is pickled on the first call.
+        explicit: The class's ``name=`` keyword, which takes precedence.
 
     Raises:
-        CodecError: If `cls` travels by value and cannot be pickled.
+        CodecError: If `cls` is sent by value and cannot be pickled.
     """
     if explicit is not None:
         return explicit
@@ -78,20 +75,20 @@ def wire_name(cls: type, explicit: str | None = None) -> str:
 
 
 def travels_by_value(cls: type) -> bool:
-    """Say whether no other process could find `cls` by its name."""
+    """Return whether `cls` must be sent by value because other processes cannot import it."""
     if cls in _blobs or "<locals>" in cls.__qualname__:
         return True
     if cls.__module__ not in MAIN_MODULES:
         return False
-    # One that came with the code of another process says `__main__`, too, and is not of the script here.
+    # A class received from another process may also claim `__main__` without belonging to this script.
     return main_module_name() is None or find_class(f"__main__:{cls.__qualname__}") is not cls
 
 
 def class_blob(cls: type) -> bytes:
-    """Return the blob of a class that travels by value; the same one for the life of the class.
+    """Return the pickle of a by-value class, cached for the life of the class.
 
     Raises:
-        CodecError: If something that the class refers to cannot be pickled.
+        CodecError: If the class refers to an object that cannot be pickled.
     """
     blob = _blobs.get(cls)
     if blob is None:
@@ -109,22 +106,22 @@ def class_blob(cls: type) -> bytes:
 
 
 def class_from_blob(name: str, blob: bytes) -> type:
-    """Return the class that `blob` holds, loading it at most once while it is in use.
+    """Return the class pickled in `blob`, loading it at most once while it is in use.
 
-    Loading runs code of the sender: only for peers that may use pickle here.
+    Loading runs the sender's code. Call this only for peers that are allowed to use pickle.
 
     Args:
-        name: The wire name that came with the blob; its digest must be the blob's.
-        blob: What `class_blob` returned at the sender.
+        name: The wire name, whose digest must match the blob.
+        blob: The result of `class_blob` at the sender.
 
     Raises:
-        CodecError: If the digest does not fit, or the blob does not load as that class, or another Python made it.
+        CodecError: If the digest differs, the blob does not load as that class, or it is from another Python version.
     """
     known = _by_value.get(name)
     if known is not None:
         return known
     if name.rpartition("@")[2] != _digest(blob):
-        raise CodecError(f"the code that came for class {name!r} is not what the name's digest is of")
+        raise CodecError(f"the code received for class {name!r} does not match the digest in its name")
     try:
         cls: object = pickle.loads(unstamped(blob))
     except CodecError as error:
@@ -134,14 +131,14 @@ def class_from_blob(name: str, blob: bytes) -> type:
     module, _, rest = name.partition(":")
     qualname = rest.rpartition("@")[0]
     if not isinstance(cls, type) or (cls.__module__, cls.__name__) != (module, qualname.rpartition(".")[2]):
-        raise CodecError(f"the code that came for class {name!r} is of something else: {cls!r}")
+        raise CodecError(f"the code received for class {name!r} defines something else: {cls!r}")
     cls.__qualname__ = qualname  # cloudpickle keeps the bare name only
     _remember(cls, blob)
     return cls
 
 
 def find_class(name: str) -> type | None:
-    """Return the class of that wire name if its module is imported here (or it came by value)."""
+    """Return the class with this wire name if it is already imported or was received by value; otherwise None."""
     module_name, _, qualname = _DEFINED_AT.get(name, name).partition(":")
     if "@" in qualname:
         return _by_value.get(name)
@@ -155,9 +152,9 @@ def find_class(name: str) -> type | None:
 
 
 def _attribute(owner: object, name: str) -> object:
-    """Return what stands under a name in a module or class, and None for what would have to be made.
+    """Look up an attribute of a module or class without running code; return None if it is absent.
 
-    Not by `getattr`: many a package imports its parts in a ``__getattr__`` of its own.
+    `getattr` is avoided because many packages import submodules in their ``__getattr__``.
     """
     if issubclass(type(owner), type):
         for base in cast("type", owner).__mro__:
@@ -177,7 +174,7 @@ def import_class(name: str) -> type | None:
     if found is None and "@" not in name:
         try:
             importlib.import_module(name.partition(":")[0])
-        except Exception:  # whatever the module's body raises: it is not there for us
+        except Exception:  # a module that fails to import counts as missing
             return None
         found = find_class(name)
     return found
@@ -192,7 +189,7 @@ def main_module_name() -> str | None:
 @functools.lru_cache(maxsize=4)
 def _importable_name(main: ModuleType) -> str | None:
     spec = main.__spec__
-    if spec is not None:  # `python -m name`; a directory or a zip file says `__main__`, which is no name
+    if spec is not None:  # `python -m name`; a directory or zip file gives `__main__`, which is not importable
         return None if spec.name == "__main__" else spec.name
     file = getattr(main, "__file__", None)
     if file is None:
@@ -201,7 +198,7 @@ def _importable_name(main: ModuleType) -> str | None:
     names = [script.stem]
     for folder in itertools.takewhile(lambda folder: (folder / "__init__.py").exists(), script.parents):
         names.append(f"{folder.name}.{names[-1]}")
-    # The longest name first: it is the one that holds where the package's own folder is not on the path.
+    # Try the longest name first: it also works where the package's folder is not on `sys.path`.
     return next((name for name in reversed(names) if _file_of(name) == script), None)
 
 

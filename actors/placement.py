@@ -1,4 +1,4 @@
-"""Where an actor may run: the values of ``placement=`` (a class) and ``on=`` (a spawn)."""
+"""Placements choose an actor's node. They are the values of ``placement=`` on a class and ``on=`` in a spawn."""
 
 from __future__ import annotations
 
@@ -10,35 +10,39 @@ from ringcast.values import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """Where the consistent-hash ring says; the default."""
+    """Place the actor by consistent hashing. This is the default placement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Local:
-    """On the node that spawns, and it ends with that node."""
+    """Place the actor on the node that spawns it. The actor ends with that node."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeastLoaded:
-    """On the member with the fewest live actors when it starts."""
+    """Place the actor on the member that has the fewest live actors at start time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Near:
-    """On the node where another actor is when it starts."""
+    """Place the actor on the node that hosts another actor at start time.
+
+    Attributes:
+        ref: The ref of the other actor.
+    """
 
     ref: Any
 
     def __post_init__(self) -> None:
-        """Refuse what is no ref, where it is written."""
-        from .ref import require_ref  # whose classes have placements
+        """Raise `TypeError` unless `ref` is a ref."""
+        from .ref import require_ref  # not at module level: `ref` imports this module through `actor`
 
         require_ref(self.ref, "Near")
 
 
 @dataclass(frozen=True, slots=True, init=False)
 class Labels:
-    """By the ring, among the members that carry all these labels: ``Labels(gpu="1")``."""
+    """Place the actor by consistent hashing among the members that have all these labels: ``Labels(gpu="1")``."""
 
     wanted: tuple[tuple[str, str], ...] = field(default=())
 
@@ -50,10 +54,10 @@ class Labels:
 
 
 def check_on(on: object) -> None:
-    """Refuse what is no placement, such as ``on=Local``.
+    """Validate an ``on=`` argument, catching mistakes such as ``on=Local`` without parentheses.
 
     Raises:
-        TypeError: If it is neither a placement nor None.
+        TypeError: If `on` is neither a placement nor None.
     """
     if on is not None and not isinstance(on, Placement):
         raise TypeError(

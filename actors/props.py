@@ -1,4 +1,4 @@
-"""`props`: an actor class with its constructor's arguments, checked statically, ready to travel."""
+"""`props`: an actor class with type-checked constructor arguments, which can be sent to another node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ A = TypeVar("A")
 
 @dataclass(frozen=True, slots=True)
 class Props(Generic[A]):
-    """How to make an actor: its class and the constructor's arguments."""
+    """An actor class and its constructor arguments. Create one with `props` and pass it to `Node.spawn`."""
 
     cls: type[A]
     args: tuple[Any, ...]
@@ -25,31 +25,31 @@ class Props(Generic[A]):
 
 
 def require_concrete(cls: type) -> None:
-    """Refuse a class of which no instance can be made.
+    """Check that a class can be instantiated.
 
     Raises:
-        TypeError: If it is abstract; names what it leaves open.
+        TypeError: If `cls` is abstract; the message lists the missing methods.
     """
     if inspect.isabstract(cls):
         missing = ", ".join(sorted(getattr(cls, "__abstractmethods__", ())))
-        raise TypeError(f"{cls.__qualname__} cannot be made: it leaves {missing} open; write a subclass that has it")
+        raise TypeError(f"{cls.__qualname__} cannot be made: it leaves {missing} open; implement it in a subclass")
 
 
 def props(cls: Callable[P, A], /, *args: P.args, **kwargs: P.kwargs) -> Props[A]:
     """Describe an actor to spawn: ``props(Worker, "queue", retries=3)``.
 
     Raises:
-        TypeError: If `cls` is no actor class or an abstract one, or its constructor does not take these arguments.
+        TypeError: If `cls` is not a concrete actor class, or the arguments do not match its constructor.
     """
-    made = cast("type[Actor]", cls)
-    actor_type(made)
-    require_concrete(made)
-    if made.__init__ is object.__init__:
+    actor_class = cast("type[Actor]", cls)
+    actor_type(actor_class)
+    require_concrete(actor_class)
+    if actor_class.__init__ is object.__init__:
         if args or kwargs:
-            raise TypeError(f"{made.__qualname__} has no constructor of its own; it takes no arguments")
+            raise TypeError(f"{actor_class.__qualname__} has no constructor of its own; it takes no arguments")
     else:
         try:
-            signature(made.__init__).bind(None, *args, **kwargs)
+            signature(actor_class.__init__).bind(None, *args, **kwargs)
         except TypeError as error:
-            raise TypeError(f"props({made.__qualname__}, …): {error}") from None
+            raise TypeError(f"props({actor_class.__qualname__}, …): {error}") from None
     return Props(cast("type[A]", cls), args, dict(kwargs))

@@ -1,11 +1,9 @@
-"""References: small, immutable, and typed as the actor's class.
+"""Actor references (refs): small immutable proxies that type checkers see as the actor's class.
 
-At run time a ref is an instance of a class made for its actor class, with one coroutine
-method per message; there is no `__getattr__` on the way of a call. What it calls is a
-`Caller`, the runtime's side of this door.
+Each actor class gets a generated ref class with one method per message, so calls avoid `__getattr__`. The methods
+delegate to a `Caller`, which the runtime implements.
 
-    ref.m(...)   ask       a real coroutine; sent when first awaited
-    verbs.py     tell, using, submit, broadcast, watching
+``ref.m(...)`` is an ask: a coroutine that sends the message when first awaited. `verbs` has the other ways to call.
 """
 
 from __future__ import annotations
@@ -18,19 +16,19 @@ from ringcast.errors import ConfigError, NotAMessage
 from ringcast.values import dataclass
 
 from .actor import Actor, ActorType, unknown_message
-from .messages import LONGEST, Message, is_limit
+from .messages import LONGEST, Message, is_timeout
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
 
 T = TypeVar("T")
 
 Ref = Annotated[T, "ringcast.Ref"]
-"""``Ref[Counter]`` is ``Annotated[Counter, …]``: type checkers see the class."""
+"""Annotation for a reference to an actor. Type checkers treat ``Ref[Counter]`` as ``Counter``."""
 
 
 @dataclass(frozen=True, slots=True)
 class CallOptions:
-    """What `using` says of the calls through one ref."""
+    """The options that `using` attaches to a ref."""
 
     timeout: float | None = None
     detached: bool = False
@@ -38,51 +36,51 @@ class CallOptions:
 
 
 class PendingCall(Protocol):
-    """The future of an answer."""
+    """The future for an ask's reply."""
 
     number: int
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        """Wait for the answer."""
+        """Wait for the reply."""
         ...
 
     def done(self) -> bool:
-        """Whether the answer is there."""
+        """Return whether the call has completed."""
         ...
 
 
 class Caller(Protocol):
-    """What a ref needs of the runtime that it is bound to."""
+    """The runtime operations through which a ref sends messages."""
 
     def ask(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> PendingCall | tuple[Any]:
-        """Send an ask at once; return the future of its answer, or the answer itself in a tuple of one."""
+        """Send an ask now. Return a future for the reply, or a 1-tuple with the reply if it is already available."""
         ...
 
     def abandon(self, number: int) -> None:
-        """Cancel an ask or a stream: nobody waits for it any more."""
+        """Cancel an ask or a stream whose caller has stopped waiting."""
         ...
 
     def stream(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> AsyncIterator[Any]:
-        """Return the iterator of a streamed reply; it is asked for at the first item."""
+        """Return an iterator over a streamed reply. The request is sent when the first item is awaited."""
         ...
 
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
-        """Send a told message; return None if it was accepted, else what to await until it is."""
+        """Send a one-way message. Return None if it was accepted, or an awaitable that completes when it is."""
         ...
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """Call `notice` with the reason once the actor has ended; return what ends the watch."""
+        """Call `notice` with the reason when the actor ends. Return a function that cancels the watch."""
         ...
 
 
 class ActorRef:
-    """The run-time part of `Ref`: equal and hashed by the actor that it names."""
+    """Base class of all refs at run time. Refs to the same actor are equal and have the same hash."""
 
     __slots__ = ("__weakref__", "_caller", "_hash", "_key", "_node", "_options", "_route", "_type_name")
 
@@ -96,7 +94,7 @@ class ActorRef:
     def __init__(
         self, caller: Caller, type_name: str, key: Any, node: str | None, options: CallOptions | None = None
     ) -> None:
-        """Name an actor: its class by wire name, its key, and for a spawned one its node."""
+        """Identify an actor by its class's wire name, its key and, if it is spawned, its node."""
         self._caller = caller
         self._type_name = type_name
         self._key = key
@@ -120,7 +118,7 @@ class ActorRef:
         return f"<ref {display(self._type_name, self._key)}>"
 
     def __getattr__(self, name: str) -> NoReturn:
-        """Refuse what is no message of the class."""
+        """Raise `NotAMessage`, listing the messages that the class has."""
         messages = ", ".join(sorted(n for n in dir(type(self)) if not n.startswith("_"))) or "none"
         raise NotAMessage(
             f"{name!r} is no message of {self._type_name}; a ref has only the class's public "
@@ -128,7 +126,7 @@ class ActorRef:
         )
 
     def __reduce__(self) -> NoReturn:
-        """Refuse pickle: the codec carries refs between nodes."""
+        """Raise `TypeError`: only the codec can serialize a ref."""
         raise TypeError(f"{self!r} travels in messages between nodes, not through pickle")
 
     def __copy__(self) -> ActorRef:
@@ -141,14 +139,14 @@ class ActorRef:
 
 
 def display(type_name: str, key: Any) -> str:
-    """Return an actor's name for people: ``shop:Cart['ann']``, or ``shop:Worker(name)`` if spawned."""
+    """Return an actor's display name: ``shop:Cart['ann']``, or ``shop:Worker(name)`` if spawned."""
     if is_spawned(key):
         return f"{type_name}({key[1]})"
     return f"{type_name}[{key!r}]"
 
 
 def spawned_path(parent: ActorRef | None) -> str:
-    """Return what the second part of a spawned actor's key has before its name: whose child it is."""
+    """Return the path prefix in the keys of the children of `parent`; empty for the root."""
     if parent is None:
         return ""
     key = parent._key
@@ -194,7 +192,7 @@ def _ref_class(name: str, messages: Iterable[Message]) -> type[ActorRef]:
 class UnknownRef(ActorRef):
     """A ref to an actor whose class this process has not imported.
 
-    Any public name is taken for a message, asked for by name; the owner says if it is none.
+    Every public attribute is treated as a message. The hosting node rejects names that the class lacks.
     """
 
     __slots__ = ("_messages",)
@@ -209,7 +207,7 @@ class UnknownRef(ActorRef):
         self._messages = {}
 
     def __getattr__(self, name: str) -> Any:
-        """Return the ask of the message of that name."""
+        """Return a bound method that asks the message `name`."""
         if name.startswith("_"):
             raise NotAMessage(f"{name!r} is private, and no message of {self._type_name}")
         method = self._messages.get(name)
@@ -224,7 +222,7 @@ _unknown: dict[tuple[str, str], Message] = {}
 
 
 def unknown_messages(type_name: str, name: str) -> Message:
-    """Return the one `Message` of a class that is known by name only."""
+    """Return the cached `Message` for a method of a class that is known only by name."""
     found = _unknown.get((type_name, name))
     if found is None:
         found = _unknown[type_name, name] = unknown_message(type_name, name)
@@ -243,15 +241,15 @@ def ref_class(actor: ActorType) -> type[ActorRef]:
 
 
 def is_ref(value: object) -> TypeGuard[ActorRef]:
-    """Say whether `value` is a reference to an actor."""
+    """Return whether `value` is a reference to an actor."""
     return isinstance(value, ActorRef)
 
 
 def require_ref(value: object, verb: str) -> ActorRef:
-    """Return `value` if it is a ref; otherwise say what the verb takes.
+    """Return `value`, checking that it is a ref.
 
     Raises:
-        TypeError: If it is no ref.
+        TypeError: If `value` is not a ref; the message names `verb` as the function that needs one.
     """
     if isinstance(value, ActorRef):
         return value
@@ -261,14 +259,14 @@ def require_ref(value: object, verb: str) -> ActorRef:
 
 
 def checked_timeout(timeout: float | None) -> float | None:
-    """Return a time limit in seconds as it is kept.
+    """Validate a timeout in seconds and clamp it to `LONGEST`.
 
     Raises:
-        ConfigError: If it is not a positive number of seconds.
+        ConfigError: If `timeout` is neither a positive number nor None.
     """
     if timeout is None:
         return None
-    if not is_limit(timeout):
+    if not is_timeout(timeout):
         raise ConfigError(f"timeout={timeout!r}: give a positive number of seconds, or None for the default")
     return min(timeout, LONGEST)
 

@@ -1,7 +1,7 @@
-"""When a reminder is due: the values that `Context.remind` takes.
+"""Schedules for `Context.remind`.
 
-A reminder is kept with the actor's state, so it is as durable as that, and is fired by whoever owns the actor
-when it is due, after any restart or move. When nobody could fire it in time, it is *missed*.
+A reminder is stored with the actor's state, and fired by the node that owns the actor when it is due. A tick that no
+node could fire on time is *missed*.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ Misfire = Literal["once", "skip", "all"]
 
 @dataclass(frozen=True, slots=True)
 class At:
-    """Once, at a time; as soon as possible after it, if it was missed.
+    """A reminder schedule that fires once. If the time is missed, it fires as soon as possible afterwards.
 
     Attributes:
-        when: A datetime with a time zone, or Unix seconds.
+        when: A timezone-aware datetime, or a Unix timestamp in seconds.
     """
 
     when: datetime | float
 
     def __post_init__(self) -> None:
-        """Refuse what is no point in time."""
+        """Raise `TypeError` unless `when` is an aware datetime or a timestamp."""
         if isinstance(self.when, datetime):
             if self.when.tzinfo is None:
                 raise TypeError(
-                    f"At({self.when!r}) is another time on another machine: give it a time zone, such as "
+                    f"At({self.when!r}) is ambiguous across machines: give it a time zone, such as "
                     f"datetime(…, tzinfo=timezone.utc)"
                 )
         elif isinstance(self.when, bool) or not isinstance(self.when, (int, float)) or not abs(self.when) < 1e12:
@@ -45,19 +45,19 @@ class At:
 
 @dataclass(frozen=True, slots=True)
 class Every:
-    """Again and again, first after one period.
+    """A reminder schedule that fires periodically, starting after one period.
 
     Attributes:
         seconds: The period.
-        misfire: What of the ticks that were missed is made up for: ``once`` one tick for all of them, ``skip``
-            none, ``all`` each.
+        misfire: How to catch up on missed ticks: ``"once"`` fires one tick for all of them, ``"skip"`` fires none, and
+            ``"all"`` fires each.
     """
 
     seconds: float
     misfire: Misfire = "once"
 
     def __post_init__(self) -> None:
-        """Refuse what is no period."""
+        """Validate the period and the misfire policy."""
         if isinstance(self.seconds, bool) or not isinstance(self.seconds, (int, float)) or not 0 < self.seconds < 1e12:
             raise TypeError(f"Every({self.seconds!r}): it takes seconds greater than 0")
         if self.misfire not in get_args(Misfire):

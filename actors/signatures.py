@@ -15,11 +15,11 @@ __all__ = ["signature"]
 
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
-    """Return a function's parameters; names in its annotations need not exist.
+    """Return a function's signature; names in its annotations need not exist.
 
     Raises:
-        TypeError: If `function` cannot be called.
-        ValueError: If nobody knows its parameters, as for some built-in types.
+        TypeError: If `function` is not callable.
+        ValueError: If no signature is available, as for some built-in types.
     """
     if sys.version_info < (3, 14):
         return inspect.signature(function)

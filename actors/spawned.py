@@ -1,4 +1,4 @@
-"""The keys of spawned actors: a mark, and the path from the root through the supervisors."""
+"""Keys of spawned actors: a marker, and the actor's path in the supervision tree."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ SPAWNED = "\0spawned"
 
 
 def is_spawned(key: object) -> bool:
-    """Whether a key is that of a spawned actor; keys come from clients, too, and may be made to look like one."""
+    """Return whether `key` names a spawned actor. The whole shape is checked, because clients can send any key."""
     if not isinstance(key, tuple):
         return False
     parts = cast("tuple[object, ...]", key)

@@ -1,7 +1,6 @@
-"""What is to happen when an actor fails: strategies, restarts and backoff, as values.
+"""Supervision options: strategies, restart policies and backoff.
 
-The words are Erlang/OTP's. A strategy belongs to the actor that supervises; `restart`
-belongs to the child.
+The terms follow Erlang/OTP. A strategy is set on the supervisor, a restart policy on the child.
 
 References:
     Erlang/OTP design principles, "Supervisor Behaviour".
@@ -17,14 +16,14 @@ from ringcast.values import dataclass
 
 
 class Restart(enum.Enum):
-    """Whether a spawned actor is started again."""
+    """The restart policy of a spawned actor: `PERMANENT`, `TRANSIENT` or `TEMPORARY`."""
 
     PERMANENT = "permanent"
-    """Always, also after a normal end."""
+    """Always restart the actor, even after it ends normally."""
     TRANSIENT = "transient"
-    """Only after a failure."""
+    """Restart the actor only after a failure."""
     TEMPORARY = "temporary"
-    """Never."""
+    """Never restart the actor."""
 
 
 PERMANENT = Restart.PERMANENT
@@ -33,24 +32,27 @@ TEMPORARY = Restart.TEMPORARY
 
 
 def are_numbers(*values: object) -> bool:
-    """Return whether all are numbers that can be compared: no bool, and no NaN."""
+    """Return whether every value is an int or a float, excluding bools and NaN."""
     return all(isinstance(value, (int, float)) and not isinstance(value, bool) and value == value for value in values)
 
 
 class Fatal(Exception):
-    """A handler that raises a subclass of this fails its actor, also when it was asked."""
+    """Base class of exceptions that fail the actor even when a caller receives them.
+
+    Other exceptions in an ask go only to the caller and the actor keeps running, unless ``restart_on`` lists them.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """How long to wait before a restart: ``first * factor ** n``, at most `limit`, in seconds.
+    """Exponential backoff between restarts: ``first * factor ** n`` seconds, at most `limit`.
 
     Attributes:
-        first: Before the first restart.
-        factor: Growth from one to the next; at least 1.
-        limit: Never longer than this (jitter included).
-        jitter: Share of the delay, 0 to 1, that is drawn at random, so that actors which failed
-            together do not come back together.
+        first: Seconds before the first restart.
+        factor: Multiplier for each further delay; at least 1.
+        limit: Maximum delay in seconds, including jitter.
+        jitter: Fraction (0 to 1) by which each delay varies at random, so that actors that fail together do not restart
+            together.
     """
 
     first: float = 0.1
@@ -59,7 +61,7 @@ class Backoff:
     jitter: float = 0.2
 
     def __post_init__(self) -> None:
-        """Refuse numbers that make no sense."""
+        """Raise `TypeError` if a value is out of range."""
         numbers = self.first, self.factor, self.limit, self.jitter
         if not (are_numbers(*numbers) and 0 <= self.first <= self.limit and self.factor >= 1 and 0 <= self.jitter <= 1):
             raise TypeError(f"{self!r}: it takes first >= 0, factor >= 1, limit >= first and jitter between 0 and 1")
@@ -73,9 +75,12 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True)
 class Strategy:
-    """What the strategies share.
+    """Base class of supervision strategies.
 
-    More than `max_restarts` restarts within `within` seconds fail the supervisor itself.
+    Attributes:
+        max_restarts: Number of restarts allowed in `within` seconds. One more fails the supervisor itself.
+        within: Length of the window for `max_restarts`, in seconds.
+        backoff: The delay before each restart.
     """
 
     max_restarts: int = 5
@@ -83,7 +88,7 @@ class Strategy:
     backoff: Backoff = field(default_factory=Backoff)
 
     def __post_init__(self) -> None:
-        """Refuse what makes no sense, where it is written: it is needed when something has failed already."""
+        """Validate the options now, rather than at the first failure."""
         if not (are_numbers(self.max_restarts, self.within) and self.max_restarts >= 0 and self.within > 0):
             raise TypeError(f"{self!r}: it takes max_restarts >= 0 and within > 0")
         if not isinstance(self.backoff, Backoff):
@@ -92,14 +97,17 @@ class Strategy:
 
 @dataclass(frozen=True, slots=True)
 class OneForOne(Strategy):
-    """Only the child that failed is started again."""
+    """Supervision strategy that restarts only the failed child. This is the default.
+
+    Each restart is delayed by `backoff`. More than `max_restarts` restarts in `within` seconds fail the supervisor.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class OneForAll(Strategy):
-    """When one child fails, all are stopped and started again."""
+    """Supervision strategy that restarts all children when one fails. Takes the options of `OneForOne`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestForOne(Strategy):
-    """The child that failed and those started after it are stopped and started again."""
+    """Supervision strategy that restarts the failed child and all later ones. Takes the options of `OneForOne`."""

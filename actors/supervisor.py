@@ -1,7 +1,7 @@
-"""`Supervisor`: an actor whose children are data.
+"""`Supervisor`: an actor that declares its children.
 
-Every actor supervises what it spawns. A `Supervisor` says in `children` what it wants to have; the
-runtime starts them in that order, and brings them back with it when it is started again.
+Every actor supervises the actors that it spawns. A `Supervisor` lists them in `children`, and the runtime starts them
+in that order whenever the supervisor starts.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from .supervision import PERMANENT, Restart
 
 @dataclass(frozen=True, slots=True)
 class ChildSpec:
-    """A child that a supervisor wants to have: ``ChildSpec(props(Db, url), name="db")``.
+    """The declaration of a supervisor's child: ``ChildSpec(props(Db, url), name="db")``.
 
     Attributes:
-        props: Its class and arguments.
-        name: Its name among its siblings; by default that of its class.
-        restart: `PERMANENT`, `TRANSIENT` or `TEMPORARY`.
-        on: Where it is to run; by default the class's ``placement``.
+        props: The child's class and constructor arguments.
+        name: A name unique among its siblings; defaults to the class name.
+        restart: The restart policy: `PERMANENT`, `TRANSIENT` or `TEMPORARY`.
+        on: The placement; defaults to the class's ``placement``.
     """
 
     props: Props[Any]
@@ -37,7 +37,7 @@ class ChildSpec:
     on: Placement | None = None
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be started, where it is written."""
+        """Validate the fields and fill in the default name."""
         if not isinstance(self.props, Props):
             raise TypeError(f"ChildSpec takes props(Worker, …), not {self.props!r}")
         if not isinstance(self.name, str) or len(self.name) > 200:
@@ -50,16 +50,15 @@ class ChildSpec:
 
 
 class Supervisor(Actor, ABC):
-    """Subclass it, and return the child specs from `children`.
+    """Base class of actors that declare their children by overriding `children`.
 
-    The children are started in order, each once the one before it is up, and stopped in reverse
-    order. Which of them are started again when one fails, how often and after which pause, says the
-    class keyword ``supervision``. Start it once for the cluster with `Node.supervise`, or as the
-    child of another one.
+    Children start one after another, in order, and stop in reverse order. The class keyword ``supervision`` decides
+    which children restart after a failure, how often, and after what delay. Start a supervisor once per cluster with
+    `Node.supervise`, or as the child of another supervisor.
     """
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        """Check that the children can be asked for."""
+        """Check that `children` is not asynchronous."""
         super().__init_subclass__(**keywords)
         if inspect.iscoroutinefunction(cls.children) or inspect.isasyncgenfunction(cls.children):
             raise TypeError(
@@ -69,17 +68,17 @@ class Supervisor(Actor, ABC):
 
     @abstractmethod
     def children(self) -> Sequence[ChildSpec]:
-        """Return what it wants to have, in start order; asked at each start of the supervisor."""
+        """Return the child specs in start order. Called each time the supervisor starts."""
 
     async def add_child(self, spec: ChildSpec) -> Any:
-        """Start one more child, after the others; return its ref, or that of the living one of its name.
+        """Start another child and return its ref. If a child of that name is running, return that child's ref.
 
-        It is a child like those of `children`: it comes back when the supervisor is started again.
+        The child comes last in start order. Like a declared child, it starts again when the supervisor restarts.
         """
         return await self.context.spawn(spec.props, spec.name, spec.restart, spec.on)
 
     async def remove_child(self, name: str) -> bool:
-        """End a child for good, and return when it has ended; False if there is none of that name."""
+        """Stop the named child permanently and wait until it has ended. Return whether it existed."""
         found = self.context.children.get(name)
         if found is None:
             return False
@@ -88,10 +87,10 @@ class Supervisor(Actor, ABC):
 
     @handler(read_only=True)
     async def child(self, name: str) -> Any:
-        """Return the ref of a child.
+        """Return the ref of the named child.
 
         Raises:
-            LookupError: If there is none of that name.
+            LookupError: If no child has that name.
         """
         children = self.context.children
         if name not in children:
@@ -100,10 +99,10 @@ class Supervisor(Actor, ABC):
 
 
 def specs_of(supervisor: Supervisor) -> list[ChildSpec]:
-    """Return what a supervisor wants to have.
+    """Return a supervisor's validated child specs.
 
     Raises:
-        TypeError: If `children` returns anything but child specs with different names.
+        TypeError: If `children` returns anything but child specs with distinct names.
     """
     where = f"{type(supervisor).__qualname__}.children()"
     declared: Any = supervisor.children()

@@ -1,8 +1,7 @@
-"""The running turn: what a call made inside a handler inherits.
+"""The current turn, from which calls inside a handler inherit their deadline, call chain and trace.
 
-A turn is one message being handled by one activation. Calls that the handler makes take its
-deadline and extend its chain; tasks that it starts inherit it through their context, and may
-outlive it, so a cycle is judged at the target, by whether the turn still runs there.
+A turn is the handling of one message by one activation. Tasks started by a handler inherit the turn through a context
+variable and may outlive it. Call cycles are therefore detected at the target, which knows whether the turn still runs.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ ChainEntry = tuple[str, Any, int, int]
 
 
 Turn = tuple[Any, int, tuple[Any, ...]]
-"""One message being handled: (cell, number, envelope). A tuple, for one is made per message.
+"""One message being handled: (cell, number, envelope). A plain tuple, because one is created per message.
 
 cell
-    The activation that handles it (the runtime's).
+    The runtime's activation that handles the message.
 number
-    Its number within the activation.
+    The turn's sequence number within the activation.
 envelope
-    The message; its sink, deadline, chain and trace stand at `SINK`, `DEADLINE`, `CHAIN` and `TRACE`.
+    The message, indexed by `SINK`, `DEADLINE`, `CHAIN` and `TRACE`.
 """
 
 SINK, DEADLINE, CHAIN, TRACE = 3, 5, 6, 7
@@ -30,11 +29,10 @@ SINK, DEADLINE, CHAIN, TRACE = 3, 5, 6, 7
 current_turn: ContextVar[Turn | None] = ContextVar("ringcast_turn", default=None)
 
 running_turn = current_turn.get
-"""Return the running turn, or None: the variable's method itself, for a module that imports the variable looks it up
-anew for each message, which takes as long as the call."""
+"""Return the current turn, or None. Bound once, because looking up ``.get`` per message costs as much as calling it."""
 
 set_turn = current_turn.set
 """Set the running turn."""
 
 new_chain: ContextVar[bool] = ContextVar("ringcast_new_chain", default=False)
-"""Whether a call is sent by `submit`: nobody waits for it here yet, so it cannot be a cycle."""
+"""Whether `submit` is sending the call. The sender does not wait for it yet, so it cannot form a cycle."""

@@ -1,4 +1,4 @@
-"""The verbs: free functions over refs and their methods, so that no name of ours collides with a user's."""
+"""Operations on refs. They are functions rather than methods, so that they cannot collide with message names."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ R = TypeVar("R")
 
 
 def _parts(method: object, verb: str) -> tuple[ActorRef, Message]:
-    """Return what a bound method of a ref stands for.
+    """Return the ref and the message behind a bound method of a ref.
 
     Raises:
-        TypeError: If it is none; says what the verb takes.
+        TypeError: If `method` is anything else; the message shows how to call `verb`.
     """
     owner = getattr(method, "__self__", None)
     message: Message | None = getattr(method, "__ringcast_message__", None)
@@ -43,22 +43,23 @@ def _parts(method: object, verb: str) -> tuple[ActorRef, Message]:
 
 
 async def tell(method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
-    """Send a message and do not wait for it to be handled: at most once.
+    """Send a one-way message: ``await tell(counter.add, 1)``.
 
-    Returns when the message is accepted into the destination's window.
+    Delivery is at most once. Returns when flow control has accepted the message, without waiting for the handler. An
+    exception in the handler fails the receiving actor.
 
     Raises:
-        MailboxFull: If there was no room within the time limit.
-        Unreachable: If nobody who hosts the actor was reachable within the time limit.
-        CodecError: If an argument cannot travel.
+        MailboxFull: If the mailbox had no room before the timeout.
+        Unreachable: If no node hosting the actor could be reached before the timeout.
+        CodecError: If an argument cannot be serialized.
     """
-    try:  # the common case, without a call more
+    try:  # `_parts`, inlined for the common case
         ref: ActorRef = method.__self__  # type: ignore[attr-defined]
         message: Message = method.__ringcast_message__  # type: ignore[attr-defined]
     except AttributeError:
         ref, message = _parts(method, "tell")
     if message.streams:
-        raise TypeError(f"{message.name} streams its reply, which a told message has none of: iterate over it")
+        raise TypeError(f"{message.name} streams its reply, and tell cannot receive one: iterate over it")
     waiting = ref._caller.tell(ref, message, args, kwargs)
     if waiting is not None:
         await waiting
@@ -71,17 +72,19 @@ def using(
     detached: bool | None = None,
     idempotency_key: str | None = None,
 ) -> T:
-    """Return the same ref with options for the calls made through it.
+    """Return a copy of a ref with call options: ``await using(cart, timeout=2).total()``.
+
+    Options that are omitted keep the value that they have on `ref`.
 
     Args:
-        ref: A ref.
-        timeout: Seconds that a call may take; for a told message, also until it is handled.
-        detached: The call takes neither the running turn's deadline nor its chain.
-        idempotency_key: A retry with the same key gets the first reply, and the handler does not
-            run again. Told messages and streams have no one reply, and take none.
+        ref: The ref to copy.
+        timeout: Seconds a call may take. For `tell`, this includes the time until the message is handled.
+        detached: If true, calls do not inherit the current turn's deadline and call chain.
+        idempotency_key: A retry with the same key gets the first reply without running the handler again. Not supported
+            for `tell` and streams, which have no single reply.
 
     Raises:
-        ConfigError: If `timeout` is not a positive number, or the key no str of 1,024 characters at most.
+        ConfigError: If `timeout` is not a positive number, or the key is not a str of at most 1,024 characters.
     """
     actor = require_ref(ref, "using")
     limit = checked_timeout(timeout)
@@ -98,9 +101,9 @@ def using(
 
 
 def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]:
-    """Ask at once, and return the task that waits for the answer.
+    """Send an ask immediately and return a task for its reply: ``task = submit(cart.total)``.
 
-    It starts a new chain of calls with fresh limits. Cancelling the task cancels the call.
+    The call does not inherit the current turn's deadline and call chain. Cancelling the task cancels the call.
     """
     ref, message = _parts(method, "submit")
     if message.streams:
@@ -131,10 +134,10 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
 
 
 async def broadcast(refs: Iterable[T], method: Callable[..., Awaitable[R]], /, *args: Any, **kwargs: Any) -> list[R]:
-    """Ask many actors the same: ``await broadcast(refs, Cart.total)``.
+    """Ask several actors the same message concurrently: ``await broadcast(refs, Cart.total)``.
 
     Returns:
-        The answers in the order of `refs`; where a call failed, its exception stands in place.
+        The replies in the order of `refs`. A failed call's exception is returned in place of its reply.
     """
     name = getattr(method, "__name__", None)
     targets = [require_ref(ref, "broadcast") for ref in refs]
@@ -153,8 +156,8 @@ async def broadcast(refs: Iterable[T], method: Callable[..., Awaitable[R]], /, *
 async def watching(ref: object) -> AsyncIterator[asyncio.Future[str]]:
     """Watch an actor while the block runs: ``async with watching(ref) as ended: reason = await ended``.
 
-    `ended` gives the reason once the actor has ended for good; at once if it is already gone.
-    Restarts and idleness are not ends.
+    The future resolves to the reason when the actor has ended permanently, or immediately if it already has. Restarts
+    and idle deactivation do not resolve it.
     """
     actor = require_ref(ref, "watching")
     ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()

@@ -1,6 +1,6 @@
-"""Actors for Python that find each other.
+"""A distributed actor runtime for asyncio, whose nodes discover each other.
 
-Everything that an application uses is imported from here; what lies deeper is private.
+Applications import the public API from this package.
 """
 
 from __future__ import annotations

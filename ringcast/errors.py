@@ -1,28 +1,27 @@
-"""Every error of ringcast, in one tree.
+"""The exception hierarchy of ringcast.
 
-Errors carry fields, not only text; ``str(error)`` says what happened, to which actor, on
-which node, and what to do. Each of them can be pickled and travels between nodes with
-its fields.
+``str(error)`` says what happened, to which actor, on which node, and what to do. The details are also attributes, which
+are kept when an error is pickled or sent to another node.
 
     RingcastError
-    ├── CallError                 no answer came; `certainty` says whether the handler may have run
-    │   ├── Unreachable           nobody could be reached who hosts the actor
-    │   ├── CallTimeout           the time limit ran out (also a TimeoutError)
-    │   ├── MailboxFull           no room at the actor within the time limit
-    │   ├── ActorStopped          the actor has ended for good
-    │   ├── CallCycle             the call came back to an actor that waits in it
-    │   ├── WrongArguments        the handler takes other arguments (also a TypeError)
+    ├── CallError                 no reply; `certainty` says whether the handler may have run
+    │   ├── Unreachable           no node hosting the actor could be reached
+    │   ├── CallTimeout           the call timed out (also a TimeoutError)
+    │   ├── MailboxFull           the mailbox had no room before the timeout
+    │   ├── ActorStopped          the actor has ended permanently
+    │   ├── CallCycle             a call chain returned to an actor that waits for it
+    │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
     │   └── NodeStopped           this node has left, or was never started
     ├── NotAMessage               no such message on this actor class (also an AttributeError)
-    ├── RemoteError               a handler raised something that cannot be rebuilt here
-    ├── CodecError                a value cannot travel, or what arrived cannot be decoded
-    ├── StoreError                the store of durable state refused or is away; has a certainty, too
+    ├── RemoteError               a handler's exception cannot be rebuilt in this process
+    ├── CodecError                a value cannot be serialized or deserialized
+    ├── StoreError                the store failed or is unreachable; also has a `certainty`
     │   ├── StaleActivation       a newer activation owns the state
-    │   └── VersionConflict       the state changed, and the write may have been in it
-    ├── SecurityError             refused: identity or permission
-    │   ├── HandshakeRefused      two nodes do not fit together; says both sides' values
-    │   └── NotAllowed            a rule forbids the call; says which
-    └── ConfigError               an option is wrong; says which and what it takes
+    │   └── VersionConflict       the state changed while a write's outcome was unknown
+    ├── SecurityError             authentication or authorization failed
+    │   ├── HandshakeRefused      two nodes are incompatible
+    │   └── NotAllowed            an authorization rule forbids the call
+    └── ConfigError               an option is invalid
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from typing import Any, Self
 
 
 class Certainty(enum.Enum):
-    """What is known about a call that got no answer."""
+    """Whether the handler of a failed call has run. Use it to decide whether a retry is safe."""
 
     NOT_SENT = "not sent"
     """The handler has certainly not run, and will not."""
@@ -48,11 +47,11 @@ EXECUTED = Certainty.EXECUTED
 
 
 def _where(what: str, place: str | None, node: str | None) -> str:
-    """Return what the fields know of the place, for the end of a sentence that may have named the node."""
-    told = [place] if place else []
+    """Return the ``[place, node]`` suffix of an error message, omitting the node if the text already names it."""
+    details = [place] if place else []
     if node and node not in f"{what} {place}":
-        told.append(f"node {node}")
-    return f" [{', '.join(told)}]" if told else ""
+        details.append(f"node {node}")
+    return f" [{', '.join(details)}]" if details else ""
 
 
 def _rebuild(cls: type[RingcastError], what: str, fields: dict[str, Any]) -> RingcastError:
@@ -63,7 +62,7 @@ def _rebuild(cls: type[RingcastError], what: str, fields: dict[str, Any]) -> Rin
 
 
 class RingcastError(Exception):
-    """The root of all errors that ringcast raises on purpose."""
+    """Base class of ringcast's errors."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle by message and fields, whatever the constructor's signature."""
@@ -79,14 +78,14 @@ class RingcastError(Exception):
 
 
 class CallError(RingcastError):
-    """No answer came. `certainty` says whether the handler may have run.
+    """A call ended without a reply.
 
     Attributes:
-        certainty: What is known about the execution.
+        certainty: Whether the handler may have run.
         actor: The actor's display name, such as ``shop:Cart['ann']``.
-        method: The message, such as ``add``.
-        node: The id of the node where the call was, if that is known.
-        place: Where the call was: queued (behind what, for how long), running (since when), or unknown.
+        method: The message name, such as ``add``.
+        node: The id of the node that had the call, if known.
+        place: How far the call got: queued (behind which message, for how long), running (since when), or unknown.
     """
 
     certainty: Certainty
@@ -105,7 +104,7 @@ class CallError(RingcastError):
         node: str | None = None,
         place: str | None = None,
     ) -> None:
-        """Keep the fields; `what` is the whole sentence a person reads."""
+        """Create the error; `what` is the human-readable message."""
         super().__init__(what)
         self.certainty = certainty
         self.actor = actor
@@ -114,50 +113,50 @@ class CallError(RingcastError):
         self.place = place
 
     def __str__(self) -> str:
-        """Return the sentence, where the call was, and the certainty."""
+        """Return the message, the call's location and the certainty."""
         what = self.args[0] if self.args else type(self).__name__
         return f"{what}{_where(what, self.place, self.node)} ({self.certainty.value})"
 
 
 class Unreachable(CallError):
-    """No node that hosts the actor could be reached, or it was lost before the answer came."""
+    """No node hosting the actor could be reached, or the node was lost before it replied."""
 
 
 class CallTimeout(CallError, TimeoutError):
-    """The time limit of the call ran out."""
+    """The call timed out. Also a `TimeoutError`."""
 
 
 class MailboxFull(CallError):
-    """The actor's mailbox had no room for the message within its time limit, or could not be answered by then."""
+    """The actor is overloaded: the message could not be queued, or could not be answered, before its timeout."""
 
 
 class ActorStopped(CallError):
-    """The actor has ended for good."""
+    """The actor has ended permanently."""
 
 
 class CallCycle(CallError):
-    """The call came back to an actor that is waiting in its own chain of calls."""
+    """A call chain returned to an actor that waits for it, which would deadlock. See ``reentrant`` in `handler`."""
 
 
 class WrongArguments(CallError, TypeError):
-    """The handler, as the actor's node has it, does not take these arguments; it has not run."""
+    """The arguments do not match the handler's signature on the actor's node. The handler has not run."""
 
 
 class NodeStopped(CallError):
-    """The node that should carry the call has left its cluster or was not started."""
+    """The calling node has left its cluster or was never started."""
 
 
 class NotAMessage(RingcastError, AttributeError):
-    """The attribute is no message of the actor's class."""
+    """The attribute accessed on a ref is not a message of the actor's class."""
 
 
 class RemoteError(RingcastError):
     """A handler raised an exception that cannot be rebuilt in this process.
 
     Attributes:
-        type_name: ``module:qualname`` of the exception's class.
-        message: Its text.
-        remote_traceback: The traceback, as the remote node printed it.
+        type_name: ``module:qualname`` of the original exception's class.
+        message: The original exception's text.
+        remote_traceback: The traceback, as formatted by the remote node.
     """
 
     type_name: str
@@ -165,7 +164,7 @@ class RemoteError(RingcastError):
     remote_traceback: str
 
     def __init__(self, type_name: str, message: str, remote_traceback: str) -> None:
-        """Keep what is known of an exception that has no class here."""
+        """Create the error from the description of the original exception."""
         super().__init__(f"{type_name}: {message}")
         self.type_name = type_name
         self.message = message
@@ -173,28 +172,27 @@ class RemoteError(RingcastError):
 
 
 class CodecError(RingcastError):
-    """A value cannot travel, or bytes that arrived cannot be decoded.
+    """A value cannot be serialized, or received bytes cannot be decoded.
 
     Attributes:
-        path: Where the value stands inside the arguments, such as ``args[0]['file']``.
+        path: The value's position in the arguments, such as ``args[0]['file']``, if known.
     """
 
     path: str | None
 
     def __init__(self, what: str, path: str | None = None) -> None:
-        """Keep the sentence and the place inside the arguments."""
+        """Create the error; `what` is the human-readable message."""
         super().__init__(what)
         self.path = path
 
 
 class StoreError(RingcastError):
-    """The store of durable state refused an operation or cannot be reached.
+    """The store of durable state rejected an operation or cannot be reached.
 
     Attributes:
-        certainty: Whether what was to be written may be in the store. The actor itself is at its last
-            committed state.
-        actor: The display name of the actor whose state it is, if it is one's.
-        node: The id of the node where that actor is.
+        certainty: Whether the write may have reached the store. The actor itself is at its last committed state.
+        actor: The display name of the affected actor, if any.
+        node: The id of the node that hosts the actor.
     """
 
     certainty: Certainty
@@ -209,44 +207,44 @@ class StoreError(RingcastError):
         actor: str | None = None,
         node: str | None = None,
     ) -> None:
-        """Keep what is known; `what` is the whole sentence a person reads."""
+        """Create the error; `what` is the human-readable message."""
         super().__init__(what)
         self.certainty = certainty
         self.actor = actor
         self.node = node
 
     def __str__(self) -> str:
-        """Return the sentence, the node, and the certainty."""
+        """Return the message, the node and the certainty."""
         what = self.args[0] if self.args else type(self).__name__
         return f"{what}{_where(what, None, self.node)} ({self.certainty.value})"
 
 
 class StaleActivation(StoreError):
-    """A newer activation has claimed the state; this one is stopped, and the call can be made again."""
+    """A newer activation has claimed the actor's state. The old activation stops, and the call can be retried."""
 
 
 class VersionConflict(StoreError):
-    """The state changed while it was unknown whether a write had reached it."""
+    """The stored state changed while the outcome of a write was unknown."""
 
 
 class SecurityError(RingcastError):
-    """Refused for reasons of identity or permission."""
+    """Authentication or authorization failed."""
 
 
 class HandshakeRefused(SecurityError):
-    """Two nodes do not fit together; the message names both sides' values."""
+    """The two ends of a connection are incompatible. The message gives the values on both sides."""
 
 
 class NotAllowed(SecurityError):
-    """A rule forbids the call; the message says which rule.
+    """An authorization rule forbids the call. The message names the rule.
 
     Attributes:
-        certainty: `Certainty.NOT_SENT`, for the call has not run; `MAYBE_EXECUTED` if it was under way when
-            `authorize` refused its caller.
+        certainty: `NOT_SENT`, or `MAYBE_EXECUTED` if the call was already in progress when `authorize` rejected its
+            caller.
     """
 
     certainty = Certainty.NOT_SENT
 
 
 class ConfigError(RingcastError):
-    """An option is wrong; the message says which, and what it takes."""
+    """An option is invalid. The message names the option and the values that it accepts."""

@@ -1,7 +1,7 @@
-"""Where loggers come from: structlog, which is loaded with the first event, for it brings a tenth of a second.
+"""Lazy structlog loggers.
 
-A node is made without it, and loads it while it waits whether others are there (`load`). What
-configures structlog is kept here until then.
+Importing structlog takes about 0.1 s, so its import and configuration are deferred until the first log event. A
+starting node calls `load` while it waits to discover peers.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ __all__ = ["Logger", "before_first", "get_logger", "load"]
 
 _waiting: list[Callable[[], None]] = []
 _configuring = Lock()
-"""No event of one thread passes what another one is configuring."""
+"""Keeps one thread from logging while another is configuring structlog."""
 
 
 class Logger:
-    """A logger with values bound to it; what it has else is structlog's, and there from the first use on."""
+    """A proxy that creates a bound structlog logger on first use."""
 
     __slots__ = ("_bound", "_name", "_values")
 
     def __init__(self, name: str, values: dict[str, Any]) -> None:
-        """Keep both for later."""
+        """Store the logger's name and bound values."""
         self._name = name
         self._values = values
         self._bound: Any = None
 
     def bind(self, **values: Any) -> Self:
-        """Return a logger that says these besides."""
+        """Return a logger with these values bound in addition."""
         return type(self)(self._name, {**self._values, **values})
 
     def __getattr__(self, name: str) -> Any:
-        """Return what structlog's logger has under that name: ``info``, ``warning`` and the like."""
+        """Delegate ``info``, ``warning`` and all other attributes to the structlog logger."""
         bound = self._bound
         if bound is None:
             load()
@@ -50,14 +50,14 @@ def get_logger(name: str) -> Any:
 
 
 def before_first(configure: Callable[[], None]) -> None:
-    """Have structlog configured before the first event; at once if it is loaded."""
+    """Run `configure` before the first log event, or now if structlog is already imported."""
     _waiting.append(configure)
     if "structlog" in sys.modules:
         load()
 
 
 def load() -> None:
-    """Load and configure structlog, so that the first event need not."""
+    """Import structlog and run any pending configuration."""
     import structlog  # noqa: F401 (it is in `sys.modules` from here on)
 
     with _configuring:

@@ -1,12 +1,12 @@
-"""The plugin for pytest: which seeds simulated tests run with, and a data folder for tests.
+"""The pytest plugin: seeds for simulated tests, and an isolated data folder.
 
-pytest --ringcast-seeds=100                     each test of `ringcast.testing.simulated`, a hundred times
-pytest --ringcast-seed=17 -k test_of_that_name  the one that has failed, as it has failed
+pytest --ringcast-seeds=100                     run each `ringcast.testing.simulated` test with 100 seeds
+pytest --ringcast-seed=17 -k test_of_that_name  replay a failure
 
-A node that is told nothing else keeps its secret and the state of its durable actors in the data folder of its user,
-where the user's services have theirs. So for as long as tests run another folder takes its place, for this process and
-those that it starts. Each test begins with empty stores there. What a test names itself, by an argument or a variable,
-is used as it is named; and nodes of one run of tests may share a store, whether they are of one cluster or not.
+By default a node keeps its secret and durable state in the user's data folder, which real services also use. During a
+test run a temporary folder replaces it, for this process and its children. Each test starts with empty stores there.
+Locations that a test sets by argument or environment variable are used unchanged. Nodes of one test run may share a
+store even if they belong to different clusters.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _before = pytest.StashKey[dict[str, str | None]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Take the options."""
+    """Register the command-line options."""
     group = parser.getgroup("ringcast", "simulated clusters")
     group.addoption(
         "--ringcast-seeds",
@@ -38,22 +38,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Have a data folder for this run's nodes; of processes that share the tests each has its own."""
+    """Create the temporary data folder. Each pytest-xdist worker gets its own."""
     from ringcast.errors import ConfigError
 
     from .security.private import INSTEAD, usual_data
 
     config.stash[_before] = {name: os.environ.get(name) for name in (_FOLDER, _GROUP)}
     folder = Path(tempfile.mkdtemp(prefix="ringcast-tests-"))
-    with contextlib.suppress(ConfigError):  # a user without a home has no folder to keep tests away from
+    with contextlib.suppress(ConfigError):  # without a home directory there is no data folder to protect
         (folder / INSTEAD).write_text(str(usual_data()), "utf-8")
     os.environ[_FOLDER] = str(folder)
-    if not (hasattr(config, "workerinput") and _GROUP in os.environ):  # else the process that shares them out has it
+    if not (hasattr(config, "workerinput") and _GROUP in os.environ):  # xdist workers inherit the group
         os.environ[_GROUP] = folder.name
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Take the folder away."""
+    """Remove the temporary data folder and restore the environment."""
     before = config.stash.get(_before, None)
     if before is None:
         return
@@ -66,7 +66,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None, None, None]:
-    """Forget what the test has stored without naming a store, unless a node still uses it: a fixture's, maybe."""
+    """Delete the default stores after a test, unless a node (such as a fixture's) still uses one."""
     try:
         return (yield)
     finally:
@@ -74,13 +74,13 @@ def pytest_runtest_teardown() -> Generator[None, None, None]:
         if os.environ.get(_FOLDER) and state.is_dir():
             from .runtime.durable.file_locks import is_used
 
-            with contextlib.suppress(OSError):  # a process that stands still has them: the next test looks again
+            with contextlib.suppress(OSError):  # a paused process holds the locks; retry after the next test
                 if not any(is_used(store) for store in state.glob("*.db")):
                     shutil.rmtree(state, ignore_errors=True)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Make one test of each seed."""
+    """Parametrize each simulated test by seed."""
     if getattr(metafunc.function, "is_ringcast_simulated", False):
         first, count = metafunc.config.getoption("ringcast_seed"), metafunc.config.getoption("ringcast_seeds")
         seeds = range(first, first + count)
@@ -89,7 +89,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> object:
-    """Say how a failure is replayed."""
+    """Add the replay command to the exception of a failed simulated test."""
     try:
         return (yield)
     except Exception as error:

@@ -1,12 +1,10 @@
-"""`dataclass`: the standard one, made in a quarter of the time where it is frozen and slotted.
+"""A `dataclass` decorator that defines frozen, slotted classes in a quarter of the standard one's time.
 
-Some hundred and fifty classes here are frozen and slotted, and a program pays for each of them when it
-starts: the standard decorator compiles six methods of a frozen class one by one (Python 3.13 does it at
-once). Here the constructor alone is compiled. The other methods differ by the names of the fields only, so
-they are closures, or the same for all.
+ringcast defines about 150 such classes at import. Before Python 3.13, the standard decorator compiles six methods per
+class, one at a time. This one compiles only ``__init__``; the other methods are closures or shared functions.
 
-What comes out is a dataclass for `dataclasses.fields`, `replace` and `is_dataclass`, for ``match`` and for
-pickle. Type checkers are shown the standard one, and what is not frozen, slotted and plain is that one.
+The result works with `dataclasses.fields`, `replace`, `is_dataclass`, ``match`` and pickle. Type checkers see the
+standard decorator, which also handles any class with other options or features.
 """
 
 from __future__ import annotations
@@ -31,7 +29,16 @@ else:
         return dataclasses.dataclass(**options)
 
 
-_OWN = {"__init__", "__repr__", "__eq__", "__hash__", "__setattr__", "__delattr__", "__getstate__", "__setstate__"}
+_GENERATED_METHODS = {
+    "__init__",
+    "__repr__",
+    "__eq__",
+    "__hash__",
+    "__setattr__",
+    "__delattr__",
+    "__getstate__",
+    "__setstate__",
+}
 
 
 def _frozen(cls: type) -> type:
@@ -41,21 +48,21 @@ def _frozen(cls: type) -> type:
     with_fields: Any = dataclasses.dataclass(init=False, repr=False, eq=False, slots=True)
     made: Any = with_fields(cls)
     parameters = made.__dataclass_params__
-    parameters.init = parameters.repr = parameters.eq = parameters.frozen = True  # for who asks
+    parameters.init = parameters.repr = parameters.eq = parameters.frozen = True  # for introspection
     fields = dataclasses.fields(made)
     members: Mapping[str, Any] = vars(cast(type, made))
     setters = [members[field.name].__set__ for field in fields]
     for method in (_constructor(made, fields, setters), *_comparison(fields)):
         method.__qualname__ = f"{made.__qualname__}.{method.__name__}"
         setattr(made, method.__name__, method)
-    made.__repr__, made.__setattr__, made.__delattr__ = _shown, _refuse_to_set, _refuse_to_delete
+    made.__repr__, made.__setattr__, made.__delattr__ = _repr, _refuse_to_set, _refuse_to_delete
     made.__getstate__, made.__setstate__ = state, _restore
     return cast(type, made)
 
 
 def _is_plain(cls: type) -> bool:
-    """Return whether the class has nothing that is not done here: methods of its own, bases, fields of a kind."""
-    if _OWN & vars(cls).keys() or any(map(dataclasses.is_dataclass, cls.__mro__[1:])):
+    """Return whether the class has no dataclass bases, special fields or custom versions of generated methods."""
+    if _GENERATED_METHODS & vars(cls).keys() or any(map(dataclasses.is_dataclass, cls.__mro__[1:])):
         return False
     if any("InitVar" in str(kind) or "KW_ONLY" in str(kind) for kind in vars(cls).get("__annotations__", {}).values()):
         return False
@@ -66,19 +73,19 @@ def _is_plain(cls: type) -> bool:
     )
 
 
-class _Made:
-    """Stands in a constructor's signature for what a default factory makes."""
+class _FactoryDefault:
+    """Sentinel default for a parameter whose field has a default factory."""
 
     def __repr__(self) -> str:
         return "<factory>"
 
 
-_MADE = _Made()
+_FACTORY_DEFAULT = _FactoryDefault()
 
 
 def _constructor(made: type, fields: Sequence[Field[Any]], setters: Sequence[Any]) -> Any:
-    """Return `__init__`, compiled: its parameters are the fields."""
-    names: dict[str, Any] = {"__name__": made.__module__, "_made": _MADE}
+    """Compile an ``__init__`` whose parameters are the fields."""
+    names: dict[str, Any] = {"__name__": made.__module__, "_made": _FACTORY_DEFAULT}
     parameters, body = ["self"], list[str]()
     for field, setter in zip(fields, setters, strict=True):
         name, default, value = field.name, "", field.name
@@ -101,7 +108,7 @@ def _constructor(made: type, fields: Sequence[Field[Any]], setters: Sequence[Any
 
 def _comparison(fields: Sequence[Field[Any]]) -> tuple[Any, Any]:
     names = [field.name for field in fields]
-    # Of one field alone it would be the value, and not a tuple, which finds what is itself equal first.
+    # Repeat the first name so that one field also gives a tuple, which compares items by identity first.
     values = attrgetter(*names, *names[:1]) if names else type
 
     def __eq__(self: object, other: object) -> bool:
@@ -116,7 +123,7 @@ def _comparison(fields: Sequence[Field[Any]]) -> tuple[Any, Any]:
 
 
 def state(self: Any) -> list[Any]:
-    """Return what pickle keeps of a value made here."""
+    """Return the field values for pickling; used as ``__getstate__``."""
     return [getattr(self, field.name) for field in dataclasses.fields(self)]
 
 
@@ -126,7 +133,7 @@ def _restore(self: Any, state: list[Any]) -> None:
 
 
 @recursive_repr()
-def _shown(self: Any) -> str:
+def _repr(self: Any) -> str:
     values = (f"{field.name}={getattr(self, field.name)!r}" for field in dataclasses.fields(self))
     return f"{type(self).__qualname__}({', '.join(values)})"
 

@@ -1,4 +1,4 @@
-"""`NodeConfig`: the knobs of a node that are not its identity."""
+"""`NodeConfig`: a node's timeouts, limits and switches."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _DURATIONS = (
 )
 
 PROFILES = {"local": LOCAL, "lan": LAN, "wan": WAN}
-"""The membership's numbers by name."""
+"""The membership timing profiles by name."""
 
-_LEAST = {
+_MINIMUMS = {
     "max_message_bytes": 1024,
     "in_flight_bytes": 65536,
     "link_in_flight_bytes": 65536,
@@ -48,76 +48,74 @@ _LEAST = {
     "dead_letters": 0,
     "max_state_bytes": 1024,
 }
-"""By option: the least whole number that it takes."""
+"""The minimum value of each integer option."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Limits and switches of one node. Durations are float seconds.
+    """Timeouts, limits and switches of one node. Durations are in seconds.
 
     Attributes:
-        ask_timeout: Limit of an ask that says nothing else. Raising it makes callers wait longer
-            for a node that is silently lost.
-        drain_timeout: How long running calls may go on when the node leaves; what still runs then
-            is cancelled.
-        stuck_after: How long the actor loop may stand still before the node is given up.
-        slow_turn: A turn that keeps the loop to itself for longer is named in the log.
-        copy_local: Whether arguments and replies are copied between actors of one node, too, so
-            that moving an actor never changes what a program means.
-        pickle: Whether classes and values that only pickle can carry may travel to and from this
-            node. Pickled data can run code, so both nodes must allow it, and neither takes it from a
-            limited one. None: where peers prove who they are; so not with ``Node(tls=False)``.
-        max_message_bytes: The largest message that is sent or received; between two nodes the lower of
-            theirs. Raising it lets one message take more memory.
-        in_flight_bytes: How much of messages from all peers may wait in mailboxes, or be half received; above
-            it the peers hold theirs back. Raising it takes that memory under load.
-        link_in_flight_bytes: The same for each peer.
-        unsent_bytes: How much of answers may wait for a peer that does not take them; above it the connection
-            is closed. One answer may be larger. Raising it lets a peer that stands still take more memory.
-        half_frame_timeout: How long a peer may be silent in the middle of a frame. Raising it keeps
-            connections of peers that have stopped, and what they had sent.
-        handshake_timeout: How long a new connection may take to say what it wants, and to prove who it is.
-        handshakes_pending: New connections that may be at that at a time. The oldest gives way; half are
-            kept for addresses of members.
-        handshakes_per_address: The same for each remote address that is not this machine's own.
-        handshake_rate: New connections a second from one remote address, and twice as many at once; more
-            are closed unread. Raising it lets strangers take more time of this node.
-        local_handshake_rate: The same for this machine's own addresses, where all its nodes start from.
-        strangers_handshake_rate: New connections a second from all addresses together that are neither this
-            machine's nor a member's, and 200 at once. Raising it lets floods of strangers be noticed by members.
-        control_connections: How many commands may ask this node at a time.
-        client_connections: How many clients may be connected.
-        client_connections_each: How many of them with credentials of the same name.
-        client_calls: How many calls of one client may be under way; more are refused.
-        client_tracebacks: Whether errors that handlers raise take their traceback's text along to clients, who
-            then see paths and lines of the code.
-        client_max_message_bytes: The largest message of a client.
-        client_decoded_bytes: How much memory one message of a client may take when it is decoded.
-        client_max_values: How many values one message of a client may hold, if it is larger than 1 KiB. Tuples,
-            dates, records and whatever else msgpack does not know count as ten. Raising it lets one message keep
-            the event loop for longer: half a millisecond for a thousand.
-        client_share: How much of the event loop's time, as a part of 1, clients of one name may take in steps
-            that are longer than a millisecond: large messages. What they send beyond it waits, unread. Raising it
-            lets large messages through faster, and lets others wait for them more often.
-        client_max_depth: How deep lists, dicts and other values of a client may stand inside one another.
-        client_max_hashed: How many entries a client's dict or set may have if not all are str or bytes.
-        client_in_flight_bytes: The `link_in_flight_bytes` of a client.
-        client_unsent_bytes: The `unsent_bytes` of a client.
-        bulk_window_bytes: How much of large messages may be under way to one peer while it is sent
-            nothing else; twice as much where it is taken in within 2 ms, and beside small messages 32 KiB. Raising it
-            helps on long lines.
-        dead_letters: How many of the most recent dead letters are kept to look at.
-        profile: The numbers of the membership: ``"local"``, ``"lan"`` or ``"wan"``. None: local on the loopback, else
-            lan. All members must have the same. Each is slower to miss a node that is silent, and to mistake one.
-        trust_refused: Whether a member is dead whose connection ended and whose address then refuses connections.
-            False where something else may refuse in its place: a firewall that answers with resets, a mapped port
-            whose container still runs, a service's address. Then a node that was killed is missed as slowly as one
-            that is silent.
-        max_state_bytes: The largest state of a durable actor, as it is stored. Raised: saves write that much.
-        store_timeout: How long a save whose outcome is unknown is said again before its call fails. Raising it makes
-            callers wait longer for a store that has gone away.
-        store_start_timeout: How long a store that was named may take to be there when the node starts; 0 is one try.
-        root: How the cluster's root treats spawned actors that fail.
+        ask_timeout: Default timeout of an ask. A higher value makes callers wait longer for a silently lost node.
+        drain_timeout: How long running calls may continue when the node leaves, before they are cancelled.
+        stuck_after: How long the actors' event loop may be blocked before the node is considered failed.
+        slow_turn: A turn that blocks the event loop for longer than this is logged.
+        copy_local: Whether arguments and replies are also copied between actors on the same node, so that a program
+            behaves the same wherever its actors run.
+        pickle: Whether this node may send and receive classes and values that need pickle. Unpickling can run code, so
+            both nodes must allow it, and pickles from a limited node are never accepted. None allows pickle if peers
+            are authenticated, which excludes ``Node(tls=False)``.
+        max_message_bytes: Maximum size of a message sent or received. Two nodes use the lower of their limits.
+        in_flight_bytes: Maximum bytes from all peers that are queued in mailboxes or partly received. Above it, peers
+            pause sending. The node may use this much memory under load.
+        link_in_flight_bytes: Like `in_flight_bytes`, for each peer.
+        unsent_bytes: Maximum bytes of replies buffered for a peer that is not reading. Above it, the connection is
+            closed. A single reply may be larger.
+        half_frame_timeout: How long a peer may be silent in the middle of a frame. Until then its connection and the
+            partial frame are kept.
+        handshake_timeout: How long a new connection may take to state its purpose and authenticate.
+        handshakes_pending: Maximum concurrent handshakes. When it is reached, the oldest is dropped. Half are reserved
+            for members' addresses.
+        handshakes_per_address: Maximum concurrent handshakes from one address of another machine.
+        handshake_rate: New connections per second from one remote address, with bursts of twice as many. Further ones
+            are closed unread. A higher value lets unauthenticated peers use more processor time.
+        local_handshake_rate: Like `handshake_rate`, for this machine's addresses, which all its nodes share.
+        strangers_handshake_rate: Total new connections per second from addresses of neither this machine nor a member,
+            with bursts of 200. A higher value lets a connection flood slow down members.
+        control_connections: Maximum concurrent connections from ``ringcast`` commands.
+        client_connections: Maximum number of connected clients.
+        client_connections_each: Maximum number of connected clients with the same credential name.
+        client_calls: Maximum concurrent calls of one client. Further calls are rejected.
+        client_tracebacks: Whether clients receive the tracebacks of handlers' exceptions, which reveal file paths and
+            source lines.
+        client_max_message_bytes: Maximum size of a client's message.
+        client_decoded_bytes: Maximum memory that a client's message may occupy once decoded.
+        client_max_values: Maximum number of values in a client's message larger than 1 KiB. Tuples, dates, records and
+            other types that msgpack lacks count as ten. Decoding blocks the event loop for about half a millisecond per
+            thousand values.
+        client_share: Fraction of event loop time that clients with one name may use in steps longer than a millisecond,
+            which large messages cause. Beyond it, their input waits unread. A higher value speeds up large messages and
+            delays other work more often.
+        client_max_depth: Maximum nesting depth of lists, dicts and other values from a client.
+        client_max_hashed: Maximum entries in a client's dict or set whose keys are not all str or bytes.
+        client_in_flight_bytes: Like `link_in_flight_bytes`, for each client.
+        client_unsent_bytes: Like `unsent_bytes`, for each client.
+        bulk_window_bytes: Maximum bytes of large messages in flight to one peer while there is no other traffic to it.
+            The window doubles if the peer consumes it within 2 ms, and is 32 KiB alongside small messages. A higher
+            value helps on high-latency links.
+        dead_letters: Number of recent dead letters kept for inspection.
+        profile: Membership timing: ``"local"``, ``"lan"`` or ``"wan"``. In that order they detect a silent node more
+            slowly and raise fewer false alarms. None means local on loopback and lan otherwise. All members must use
+            the same profile.
+        trust_refused: Whether a member is declared dead when its connection ends and its address then refuses
+            connections. Set it to False if something else may refuse on a live member's behalf: a firewall that sends
+            resets, a container's mapped port, or a service address. A killed node then takes as long to detect as a
+            silent one.
+        max_state_bytes: Maximum serialized size of a durable actor's state. A save may write this much.
+        store_timeout: How long a save with an unknown outcome is retried before its call fails. A higher value makes
+            callers wait longer for an unreachable store.
+        store_start_timeout: How long a starting node waits for an explicitly configured store; 0 means one attempt.
+        root: The supervision strategy for spawned actors without a parent actor. Must be `OneForOne`.
     """
 
     ask_timeout: float = 30.0
@@ -160,10 +158,10 @@ class NodeConfig:
     store_start_timeout: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse what no node can work with.
+        """Validate the options.
 
         Raises:
-            ConfigError: Naming the option and what it takes.
+            ConfigError: If an option is invalid; the message gives the accepted values.
         """
         if not isinstance(self.root, Strategy) or isinstance(self.root, (OneForAll, RestForOne)):
             what = "the root restarts each child by itself; give OneForOne(…)"
@@ -187,16 +185,16 @@ class NodeConfig:
             or not isinstance(self.client_share, (int, float))
             or not (0 < self.client_share <= 1)
         ):
-            raise ConfigError(f"NodeConfig(client_share={self.client_share!r}): it takes a part of 1, greater than 0")
-        for name, least in _LEAST.items():
+            raise ConfigError(f"NodeConfig(client_share={self.client_share!r}): it takes a number above 0, at most 1")
+        for name, least in _MINIMUMS.items():
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int) or value < least:
                 raise ConfigError(f"NodeConfig({name}={value!r}): it takes a whole number, at least {least}")
 
     def allows_pickle(self, *, is_encrypted: bool) -> bool:
-        """Return what `pickle` comes to on a node whose connections are, or are not, over TLS."""
+        """Return whether pickle is allowed, given whether the node's connections use TLS."""
         return is_encrypted if self.pickle is None else self.pickle
 
     def membership_profile(self, *, is_local: bool) -> Profile:
-        """Return what `profile` comes to on a node that listens, or does not, on the loopback only."""
+        """Return the membership profile, given whether the node listens only on loopback."""
         return PROFILES[self.profile or ("local" if is_local else "lan")]

@@ -1,4 +1,4 @@
-"""`run`: a program's whole life under the loop that suits a node."""
+"""`run`: the entry point that sets up the event loop for a program with a node."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ __all__ = ["run"]
 
 
 def run(main: Any) -> Any:
-    """Run a coroutine to its end, under uvloop where it is installed: ``ringcast.run(main())``.
+    """Run a coroutine and return its result, using uvloop if it is installed: ``ringcast.run(main())``.
 
-    What is imported by then is set aside from garbage collection (`gc.freeze`): to look through all of it
-    stops the loop for tens of milliseconds, and a peer's large messages can make that happen again and again.
+    Existing objects, such as imported modules, are first excluded from garbage collection with `gc.freeze`. Scanning
+    them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly.
     """
     gc.freeze()
     if sys.platform != "win32":

@@ -2,27 +2,39 @@
 
 from __future__ import annotations
 
+from ringcast.errors import CodecError
 from ringcast.values import dataclass
 
 from ...discovery.msgpack_check import LEVELS
 
+_RANDOMLY_HASHED = frozenset({str, bytes})
+
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """What a codec builds of bytes that came; everything for members.
+    """Limits on decoded values. The defaults, used for members, add nothing to the codec's own limits.
 
     Attributes:
-        levels: Lists and dicts that may stand inside one another in one packed value, and extensions.
-        decoded_bytes: Memory that one value may take, by an upper estimate; None for `EXPANSION` times its
-            bytes, which always holds.
-        hashed: Entries of a dict, and elements of a set, that may be something else than str and bytes.
-            Python hashes those with a secret; a set of chosen integers can take quadratic time. None for
-            any number.
-        is_for_own_classes: Whether only classes of packages that have actor classes here, of Python's
-            exceptions and of `ringcast.errors` are built by name, and not all that are imported.
+        levels: Maximum nesting depth of lists, dicts and extensions.
+        decoded_bytes: Maximum memory for one decoded value, by an upper estimate. With None, only the general bound of
+            `EXPANSION` times the packed size applies.
+        hashed: Maximum entries in a dict or set whose keys are not all str or bytes; None for no limit. Python
+            randomizes only those hashes, so a set of crafted integers can take quadratic time to build.
+        is_for_own_classes: Whether the peer may name only built-in exceptions, `ringcast.errors`, and classes of
+            packages that define actors. Their instances are then built by `constructors`.
     """
 
     levels: int = LEVELS
     decoded_bytes: int | None = None
     hashed: int | None = None
     is_for_own_classes: bool = False
+
+    def check_hashed(self, keys: list[object]) -> None:
+        """Raise `CodecError` if the keys of a dict or set exceed the `hashed` limit."""
+        limit = self.hashed
+        if limit is not None and len(keys) > limit and not _RANDOMLY_HASHED.issuperset(map(type, keys)):
+            raise CodecError(
+                f"a dict or set of {len(keys)} entries came from a client, not all of them str or bytes: it may have "
+                f"{limit}, because their hashes can be chosen; send a list of pairs, or raise "
+                f"NodeConfig(client_max_hashed=…)"
+            )

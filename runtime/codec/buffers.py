@@ -1,12 +1,10 @@
-"""Raw memory on the wire: bytearray, memoryview, numpy's arrays and scalars.
+"""Serialization of buffers: bytearray, memoryview, and numpy arrays and scalars.
 
-Each of them is taken apart into a few words of shape and one stretch of bytes, its *bulk*.
-Whoever takes it apart passes the function `bulk`, which decides how the stretch travels: inside
-the frame, as bytes, or apart from it, uncopied. On the way back a stretch that came inside the
-frame is a bytes object, and one that came apart is a memoryview of the buffer received:
-the value is laid over that buffer, and is writable if the buffer is.
+Each value is split into metadata and one block of bytes. The codec's `bulk` callback either copies the block into the
+frame or sends it out of band, without copying. An inline block arrives as bytes. An out-of-band block arrives as a
+memoryview of the receive buffer; the value shares that buffer, and is writable if the buffer is.
 
-numpy is not imported here before a value of its own has been seen.
+numpy is imported only when a numpy value is encountered.
 """
 
 from __future__ import annotations
@@ -24,20 +22,20 @@ from .extensions import Code, TakeApart
 if TYPE_CHECKING:
     import numpy as np
 
-LargeIncoming = Callable[[memoryview], object]
-"""Takes C-contiguous memory of format ``B``; returns what stands for it among the parts."""
+BlockEncoder = Callable[[memoryview], object]
+"""Takes C-contiguous memory of format ``B``; returns its bytes, or a placeholder if it is sent out of band."""
 
 
 EMPTY_ITEMS_MAX = 65536
-"""Items of an array whose items have no bytes: no memory would bound how many there are."""
+"""Maximum length of an array of zero-size items, which the message size does not limit."""
 
 _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 
 BUFFER_CODES = frozenset({Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})
 
 
-def take_apart_buffer(cls: type, bulk: LargeIncoming) -> TakeApart | None:
-    """Return how values of exactly `cls` are taken apart; None if it is no type of raw memory."""
+def take_apart_buffer(cls: type, bulk: BlockEncoder) -> TakeApart | None:
+    """Return the encoder for values of exactly `cls`, or None if `cls` is not a buffer type."""
     if cls is bytearray:
         return Code.BYTEARRAY, lambda value: bulk(memoryview(value))
     if cls is memoryview:
@@ -53,7 +51,7 @@ def take_apart_buffer(cls: type, bulk: LargeIncoming) -> TakeApart | None:
 
 
 def put_together_buffer(code: int, parts: Any) -> object:
-    """Return the value of one of the codes above."""
+    """Rebuild a value whose code is in `BUFFER_CODES`."""
     if code == Code.BYTEARRAY:
         whole = _whole(parts)
         return whole if isinstance(whole, bytearray) else bytearray(parts)
@@ -66,18 +64,18 @@ def put_together_buffer(code: int, parts: Any) -> object:
 
 
 def put_together_bytes(apart: memoryview) -> bytes:
-    """Return the bytes that came apart: the very object, if the buffer received is one."""
+    """Return an out-of-band buffer as bytes, without copying if it already is a bytes object."""
     whole = _whole(apart)
     return whole if isinstance(whole, bytes) else apart.tobytes()
 
 
 def _whole(data: bytes | memoryview) -> object:
-    """Return the object that `data` is a view of, if it shows all of it."""
+    """Return the bytes or bytearray behind `data` if the view covers all of it; otherwise `data`."""
     owner = data.obj if isinstance(data, memoryview) else None
     return owner if isinstance(owner, bytes | bytearray) and len(owner) == len(data) else data
 
 
-def _memoryview_parts(view: memoryview, bulk: LargeIncoming) -> list[object]:
+def _memoryview_parts(view: memoryview, bulk: BlockEncoder) -> list[object]:
     flat = view.cast("B") if view.c_contiguous else memoryview(view.tobytes())
     return [view.format, list(view.shape or ()), view.readonly, bulk(flat)]
 
@@ -93,13 +91,13 @@ def _memoryview(format: Any, shape: list[int], readonly: bool, data: bytes | mem
     return cast("memoryview", flat)
 
 
-def _array_parts(array: np.ndarray[Any, Any], bulk: LargeIncoming) -> list[object]:
+def _array_parts(array: np.ndarray[Any, Any], bulk: BlockEncoder) -> list[object]:
     if array.dtype.hasobject:
         raise CodecError("a numpy array of Python objects cannot travel; send a list")
     numpy = _numpy()
     by_columns = array.flags.f_contiguous and not array.flags.c_contiguous
     flat = numpy.ascontiguousarray(array.reshape(-1, order="F" if by_columns else "C"))
-    # As bytes: the buffer protocol knows no dates, and records of all kinds less well than dtypes do.
+    # View as bytes: the buffer protocol does not support dates, and supports structured dtypes only in part.
     data = memoryview(flat.view(numpy.uint8).data) if flat.nbytes else memoryview(b"")
     return [_dtype_parts(array.dtype), list(array.shape), bool(by_columns), bulk(data)]
 
@@ -107,8 +105,8 @@ def _array_parts(array: np.ndarray[Any, Any], bulk: LargeIncoming) -> list[objec
 def _array(dtype: object, shape: list[int], by_columns: bool, data: bytes | memoryview) -> object:
     made = _dtype(dtype)
     if made.itemsize == 0 and math.prod(shape) > EMPTY_ITEMS_MAX:
-        raise CodecError(f"an array of {shape} items of no bytes came, at most {EMPTY_ITEMS_MAX} may")
-    # What came inside the frame is copied once more so that the array is writable, as its original was.
+        raise CodecError(f"an array of {shape} items of no bytes was received; the limit is {EMPTY_ITEMS_MAX}")
+    # Copy inline data so that the array is writable, like the original.
     memory = bytearray(data) if isinstance(data, bytes) else data
     return _numpy().ndarray(shape, dtype=made, buffer=memory, order="F" if by_columns else "C")
 
@@ -131,13 +129,15 @@ def _dtype(parts: Any) -> np.dtype[Any]:
 
 
 def _check_descr(descr: Any) -> None:
-    """Refuse what numpy would read as more than the description of plain memory."""
+    """Reject a dtype description of anything but plain data, before numpy parses it."""
     if isinstance(descr, str):
         if _PLAIN_DTYPE.fullmatch(descr) is None:
-            raise CodecError(f"a numpy array of {descr!r:.40} cannot travel; of Python objects none can")
+            raise CodecError(
+                f"a numpy array of {descr!r:.40} cannot travel: it must hold plain data, not Python objects"
+            )
         return
     if not isinstance(descr, list):
-        raise CodecError(f"{descr!r:.40} describes no numpy array")
+        raise CodecError(f"{descr!r:.40} is not a numpy dtype description")
 
     for field in cast("Any", descr):
         _check_descr(field[1])
@@ -147,5 +147,5 @@ def _numpy() -> Any:
     try:
         import numpy
     except ImportError:
-        raise CodecError("a numpy value came, and numpy is not installed on this node") from None
+        raise CodecError("a numpy value was received, but numpy is not installed on this node") from None
     return numpy

@@ -1,30 +1,21 @@
-"""Values to bytes and back: msgpack, extended so that every value returns as what it was.
+"""`Codec`: msgpack serialization, extended so that values keep their types.
 
-One codec belongs to one thread. Its pieces:
+* `extensions`, `records`, `buffers` and `exceptions` split the values that msgpack lacks into simpler parts, which the
+  codec packs as an extension's payload. Each nesting level has its own msgpack Packer, because a Packer is not
+  reentrant.
+* The fast path is one Packer call. Two cases need a second pass, which replaces the value in copies of its containers.
+  msgpack writes bytearray and memoryview as bytes, so output that contains a bin marker is checked again. msgpack also
+  rejects a str with lone surrogates.
+* `pack_parts` keeps large buffers out of the frame, so that the transport can send them without copying.
+* Pickle is the fallback for other types, where allowed. Codecs for stored state never allow it.
 
-* `extensions` has the table of codes, and the values that stand for themselves; `records`,
-  `buffers` and `failures` have the other kinds of values. Each takes a value apart into plainer
-  parts, and the codec packs those as the extension's payload, with a packer of its own for each
-  level, because a msgpack Packer is not reentrant.
-* The fast way is one call of a msgpack Packer. Two kinds of values need a second look, which is
-  taken only when the first shows a trace of them: msgpack writes a bytearray and a memoryview as
-  if they were bytes (so output that holds the marker of a bin is looked at again), and refuses a
-  str with lone surrogates. For those the containers around are copied and the value replaced.
-* `pack_parts` leaves large buffers out of the frame, for a transport that can send them
-  from where they lie.
-* Pickle is the last resort, for types that nobody here knows, and only where it is allowed.
+Object identity is not preserved: a value that occurs twice arrives as two objects. Cyclic values are rejected, as is
+nesting deeper than `MAX_DEPTH` extensions or msgpack's limit of 1024 lists and dicts.
 
-What arrives takes at most `EXPANSION` times its bytes when it is decoded, and for a moment eight times more
-for extensions inside one another: bytes that claim more than they hold are refused before anything is
-built of them (see `packed`), and extensions are put together of parts of the right type only. `Bounds`
-narrow that for peers that are no members.
-
-What does not travel: identity (a value that stands twice in an argument arrives as two), types
-outside the table unless pickle is allowed, and values that are nested deeper than `MAX_DEPTH`
-extensions or msgpack's own limit of 1024 lists and dicts, cycles among them. What arrives is never
-trusted: only `CodecError` comes out of `unpack`, and without pickle no class is looked up that
-is not imported here already. Stored state is never pickled: whoever stores uses a codec that does not
-allow it.
+Input is never trusted. `unpack` raises only `CodecError`, and imports no module unless pickle is allowed. A decoded
+value takes at most `EXPANSION` times its packed size, and briefly eight times more for nested extensions. To ensure
+this, declared lengths are checked before allocation (see `msgpack_check`) and each extension's parts are type-checked.
+`Bounds` sets tighter limits for non-members.
 """
 
 from __future__ import annotations
@@ -40,12 +31,12 @@ import msgpack
 
 from ringcast.errors import CodecError
 
-from ...actors.actor import imported_types
-from ...actors.naming import find_class, import_class, travels_by_value, wire_name
+from ...actors.naming import find_class, travels_by_value, wire_name
 from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from . import extensions, pickles
 from .bounds import Bounds
 from .buffers import BUFFER_CODES, put_together_buffer, put_together_bytes, take_apart_buffer
+from .classes import ClassResolver
 from .constructors import construct_error, construct_record
 from .decoded_size import weigh
 from .exceptions import put_together_error, take_apart_error
@@ -53,43 +44,42 @@ from .explain import ACTOR_REFUSED, TOO_DEEP, explain, is_deeper_than
 from .extensions import Code, TakeApart
 from .records import RECORD_CODES, is_frozen_record, put_together_record, take_apart_record
 
-_msgpack = cast("Any", msgpack)  # it has no types
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _Packer, _Unpacker, _ExtType = _msgpack.Packer, _msgpack.Unpacker, _msgpack.ExtType
 _packb, _unpackb = _msgpack.packb, _msgpack.unpackb
 
 OUT_OF_BAND = 65536
-"""Bytes from which on a buffer travels beside its frame; below, a copy costs less than a write."""
+"""Buffers of at least this many bytes are sent out of band. For smaller ones, a copy costs less than a write."""
 
 MAX_DEPTH = 100
-"""Extensions inside one another. Each level costs stack at both ends: 40 kB in msgpack's own decoder."""
+"""Maximum nesting of extensions. Each level uses stack at both ends: 40 kB in msgpack's decoder."""
 
-_ON_THE_STACK = 8
-"""Levels that are decoded by `unpackb`, which is quick but takes that stack; deeper ones use the heap."""
+_STACK_LEVELS = 8
+"""Levels decoded by `unpackb`, which is fast but uses the C stack. Deeper levels use an Unpacker on the heap."""
 
-_UNGUARDED = 4
-"""Extensions below which a value's depth is measured before it is packed."""
+_DEPTH_CHECK_AT = 4
+"""Extension depth at which a value's remaining depth is measured before packing."""
 
-_KEPT = 1 << 20
-"""Bytes that a packer may hold on to between two values."""
+_PACKER_BUFFER_MAX = 1 << 20
+"""Maximum buffer size, in bytes, that a packer may retain between values."""
 
 MAX_FRAME_BYTES = 1 << 27
-"""What a link buffers of a frame, at most, unless it says otherwise; larger buffers travel apart."""
+"""Default limit on the bytes that a link buffers for one frame. Out-of-band buffers do not count."""
 
-_NESTED = 511
-"""Levels of any kind that a value may have below `_UNGUARDED` extensions."""
+_REMAINING_DEPTH_MAX = 511
+"""Maximum levels of any kind that a value may have below extension depth `_DEPTH_CHECK_AT`."""
 
-_READ = 1 << 14
-"""Bytes that an unpacker has room for from the start; msgpack's own number is a MiB."""
+_READ_SIZE = 1 << 14
+"""Initial buffer size of an unpacker in bytes; msgpack's default is 1 MiB."""
 
 _ARRAY_16, _ARRAY_32 = b"\xdc", b"\xdd"
-"""First bytes of the lists that claim more than 15 elements."""
+"""The msgpack markers of lists that declare more than 15 elements."""
 
 _NESTED_FACTOR, _NESTED_BYTES = 8, 1 << 20
-"""Extensions inside one another may hold so many times the bytes of the outermost, and so many more."""
+"""Nested extension payloads may total `_NESTED_FACTOR` times the outermost payload, plus `_NESTED_BYTES`."""
 
 _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _NOT_PLAIN = frozenset({list, dict, bytearray, memoryview})
-_SECRETLY_HASHED = frozenset({str, bytes})
 _NUMBERS = frozenset({type(None), bool, int, float})
 _SCALARS = _NUMBERS | {str}
 _IMMUTABLE = _SCALARS | {complex, bytes, uuid.UUID, Decimal, date, timedelta}
@@ -97,14 +87,14 @@ _IMMUTABLE = _SCALARS | {complex, bytes, uuid.UUID, Decimal, date, timedelta}
 Buffer = bytes | bytearray | memoryview
 
 MEMBERS = Bounds()
-"""What is built of a member's bytes."""
+"""The decoding limits for cluster members."""
 
 
 class FrameUnpacker(Protocol):
-    """What a link needs of msgpack's streaming Unpacker."""
+    """The methods of msgpack's streaming Unpacker that links use."""
 
     def feed(self, next_bytes: Buffer) -> None:
-        """Append what was received."""
+        """Append received bytes."""
         ...
 
     def unpack(self) -> Any:
@@ -121,13 +111,12 @@ class FrameUnpacker(Protocol):
 
 
 class Codec:
-    """Packs and unpacks values and frames of one node.
+    """Packs and unpacks the values and frames of one node. Not thread-safe.
 
     Attributes:
-        failure: Why part of the last frame could not be decoded, or None. A class that this node
-            does not have must not cost the link: the hooks of `unpacker` put None in the place of
-            what failed and leave the reason here. Whoever takes a frame from an unpacker asks
-            `take_failure` before it uses the frame's arguments. `unpack` raises it itself.
+        failure: Why part of the last frame could not be decoded, or None. An unknown class must not break the link, so
+            the hooks of `unpacker` substitute None for the value and record the error here. Call `take_failure` after
+            reading each frame and before using it. `unpack` raises the error instead.
     """
 
     def __init__(
@@ -141,16 +130,16 @@ class Codec:
         bounds: Bounds = MEMBERS,
         has_tracebacks: bool = True,
     ) -> None:
-        """Make a codec.
+        """Create a codec.
 
         Args:
-            allow_pickle: Whether unknown types may be pickled, and pickles that come may be loaded.
-            ref_type: The class of references; subclasses travel as references too.
-            ref_to_wire: Gives a reference's parts.
-            ref_from_wire: Makes a reference of its parts.
-            actor_type: The class of actors, to tell who passes one where a reference was meant.
-            bounds: What is built of bytes that come.
-            has_tracebacks: Whether exceptions take along the tracebacks that other nodes have sent with them.
+            allow_pickle: Whether to pickle unsupported types and load received pickles.
+            ref_type: The base class of refs.
+            ref_to_wire: Converts a ref to its parts.
+            ref_from_wire: Rebuilds a ref from its parts.
+            actor_type: The base class of actors. Its subclasses are sent by name, and its instances are rejected.
+            bounds: Limits on decoded values.
+            has_tracebacks: Whether packed exceptions keep the remote tracebacks attached to them.
         """
         self.failure: CodecError | None = None
         self._allow_pickle = allow_pickle
@@ -161,7 +150,7 @@ class Codec:
         self._has_tracebacks = has_tracebacks
         self._take_apart: dict[type, TakeApart] = dict(extensions.OF_TYPE)
         self._frozen: dict[type, bool] = {}
-        self._classes: dict[str, type] = {}
+        self._resolve_class = ClassResolver(may_import=allow_pickle, own_only=bounds.is_for_own_classes).resolve
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
@@ -170,8 +159,8 @@ class Codec:
         self._levels = min(MAX_DEPTH, bounds.levels)
         self._pairs_hook = None if bounds.hashed is None else self._dict
         self._nested = self._nested_max = 0
-        self._apart: list[memoryview] | None = None  # while buffers are set apart
-        self._spell_text = False  # while text that is not UTF-8 is looked for
+        self._out_of_band: list[memoryview] | None = None  # collects out-of-band buffers during `pack_parts`
+        self._check_surrogates = False  # true while checking each str for lone surrogates
         self._received: Sequence[Buffer] = ()
         self._put_together: dict[int, Callable[[Any], object]] = {
             **extensions.PUT_TOGETHER,
@@ -192,8 +181,7 @@ class Codec:
         """Return `frame` as one msgpack object.
 
         Raises:
-            CodecError: If something in it cannot travel; its path starts with ``frame``. Nothing
-                is left behind of a pack that failed.
+            CodecError: If a value cannot be serialized; the path starts with ``frame``. The codec remains usable.
         """
         pack = self._pack
         try:
@@ -204,7 +192,7 @@ class Codec:
             except CodecError:
                 raise self.explain(frame, "frame") from None
         if _BIN_8 in data or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data)):
-            if len(data) > _KEPT:
+            if len(data) > _PACKER_BUFFER_MAX:
                 self._pack = self._packer()  # a Packer keeps the largest buffer that it ever needed
             plain = self._plain(frame)
             if plain is not frame:
@@ -212,26 +200,26 @@ class Codec:
         return data
 
     def pack_parts(self, frame: object, values: object = None) -> tuple[bytes, list[memoryview]]:
-        """Return `frame` without its large buffers, and these buffers, uncopied.
+        """Pack `frame` without its large buffers; return the packed bytes and the uncopied buffers.
 
-        Every bytes, bytearray, memoryview and numpy array of at least `OUT_OF_BAND` bytes is left
-        out (a memoryview or array that is not contiguous is copied once). The buffers are the
-        values' own memory: who changes them before they are sent changes what is sent.
+        Every bytes, bytearray, memoryview and numpy array of at least `OUT_OF_BAND` bytes is left out. A non-contiguous
+        one is copied once. The buffers share the values' memory, so mutating a value before it is sent changes the
+        message.
 
         Args:
             frame: A list.
-            values: What of it may be large, if the caller knows: else all of the frame is looked at, and not as deep
-                as arguments may stand in it. What is large and not seen is packed twice.
+            values: The part of the frame that may hold large buffers; defaults to the whole frame. Only two levels are
+                searched. A large buffer nested deeper makes the frame be packed twice.
 
         Raises:
             CodecError: As `pack` does.
         """
-        if not _is_bulky(frame if values is None else values):
+        if not has_large_buffer(frame if values is None else values):
             data = self.pack(frame)
             if len(data) < OUT_OF_BAND:
                 return data, []
         apart: list[memoryview] = []
-        self._apart = apart
+        self._out_of_band = apart
         try:
             return self._pack(self._plain(frame)), apart
         except Exception:
@@ -239,16 +227,16 @@ class Codec:
             try:
                 return self._pack_slowly(frame), apart
             except CodecError:
-                self._apart = None
+                self._out_of_band = None
                 raise self.explain(frame, "frame") from None
         finally:
-            self._apart = None
+            self._out_of_band = None
 
     def copy(self, value: object) -> object:
-        """Return `value` as another actor may have it: what is immutable itself, the rest copied.
+        """Copy `value` for another actor on this node. Immutable values may be shared.
 
         Raises:
-            CodecError: If it could not travel to another node either; its path starts with ``value``.
+            CodecError: If the value could not be sent to another node either; the path starts with ``value``.
         """
         try:
             return self._copied(value)
@@ -261,7 +249,7 @@ class Codec:
         kind = type(value)
         if kind in _IMMUTABLE or isinstance(value, self._ref_type):
             return value
-        if kind is tuple:  # such as the arguments of a call: what can stay, stays
+        if kind is tuple:  # e.g. a call's arguments: copy only the mutable items
             items = cast("tuple[object, ...]", value)
             return items if _IMMUTABLE.issuperset(map(type, items)) else tuple(map(self._copied, items))
         # Flat containers of immutable values need no codec.
@@ -273,15 +261,15 @@ class Codec:
             elements = cast("list[object]", value)
             if _IMMUTABLE.issuperset(map(type, elements)):
                 return elements.copy()
-        elif self._stays(value):
+        elif self._is_shareable(value):
             return value
         head, apart = self.pack_parts(value, (value,))
         # Bytes objects are immutable and may be shared; any other memory may not.
         own = [part if type(part.obj) is bytes else bytearray(part) for part in apart]
         return self.unpack_parts(head, own)
 
-    def _stays(self, value: object) -> bool:
-        """Whether a value is a record that never changes, and nor does what it holds; that it can travel is known."""
+    def _is_shareable(self, value: object) -> bool:
+        """Return whether `value` is a frozen record of immutable values, of a class known to be serializable."""
         kind = type(value)
         is_frozen = self._frozen.get(kind)
         if is_frozen is None:
@@ -291,11 +279,11 @@ class Codec:
         return is_frozen and _IMMUTABLE.issuperset(map(type, vars(value).values()))
 
     def explain(self, value: object, root: str) -> CodecError:
-        """Return the error that says which part of `value` cannot travel, and why.
+        """Return an error that says which part of `value` cannot be serialized, and why.
 
         Args:
-            value: What could not be packed.
-            root: How the application knows it, such as ``args``; the error's path starts with it.
+            value: The value that failed to pack.
+            root: The start of the error's path, such as ``args``.
         """
         return explain(value, root, self._refusal)
 
@@ -309,10 +297,10 @@ class Codec:
         return self.explain(kwargs, "kwargs")
 
     def unpack(self, data: bytes | memoryview) -> Any:
-        """Return the object that `pack` made `data` of.
+        """Decode the output of `pack`.
 
         Raises:
-            CodecError: If `data` is malformed, or of a class that this node does not have.
+            CodecError: If `data` is malformed, or names a class that this node does not have.
         """
         self.failure = None
         try:
@@ -322,16 +310,16 @@ class Codec:
             self.failure = None
             raise
         except Exception as error:
-            raise self.take_failure() or CodecError(f"what came is no packed value: {error!r}") from error
+            raise self.take_failure() or CodecError(f"the received bytes are not a packed value: {error!r}") from error
         if self.failure is not None:
             raise cast("CodecError", self.take_failure())
         return value
 
     def unpack_parts(self, head: bytes | memoryview, buffers: Sequence[Buffer]) -> Any:
-        """Return the object that `pack_parts` took apart, laid over `buffers` without copying.
+        """Decode the output of `pack_parts`, reusing `buffers` without copying.
 
-        A bytes object is the very buffer if that is one, a bytearray likewise; a numpy array
-        or a memoryview is laid over the buffer given, and is writable if the buffer is.
+        A bytes or bytearray value is the buffer itself if the types match. A numpy array or memoryview shares the
+        buffer's memory, and is writable if the buffer is.
 
         Raises:
             CodecError: As `unpack` does.
@@ -343,15 +331,13 @@ class Codec:
             self._received = ()
 
     def unpacker(self, max_frame_bytes: int = MAX_FRAME_BYTES, max_list: int | None = None) -> FrameUnpacker:
-        """Return a streaming unpacker with this codec's hooks; one for each link.
+        """Return a streaming unpacker with this codec's hooks, for use by one link.
 
-        An exception out of it means that the peer does not speak msgpack: close the link. After
-        each frame ask `take_failure`.
+        If the unpacker raises, the stream is invalid and the link must close. Call `take_failure` after each frame.
 
         Args:
-            max_frame_bytes: What it holds of frames that are not decoded yet, at most.
-            max_list: Elements of the longest list; None for any. Bytes that are fed to an unpacker without
-                such a limit have to be looked through before.
+            max_frame_bytes: Maximum undecoded bytes to buffer.
+            max_list: Maximum list length. With None, input must pass `check_msgpack` before it is fed.
         """
         return cast(
             "FrameUnpacker",
@@ -360,18 +346,18 @@ class Codec:
                 strict_map_key=False,
                 use_list=True,
                 max_buffer_size=max_frame_bytes,
-                read_size=min(max_frame_bytes, _READ),
+                read_size=min(max_frame_bytes, _READ_SIZE),
                 max_array_len=max_frame_bytes if max_list is None else max_list,
                 object_pairs_hook=self._pairs_hook,
             ),
         )
 
     def admit(self, data: bytes | memoryview) -> None:
-        """Refuse bytes that claim what they do not hold, and what is more than the bounds allow.
+        """Validate packed bytes before any value is built from them.
 
         Raises:
-            ValueError: If they claim it; nothing was built.
-            CodecError: If they are more.
+            ValueError: If a declared length exceeds the data.
+            CodecError: If the decoded value would exceed the memory bound.
         """
         bounds = self._bounds
         if bounds.levels < LEVELS:
@@ -383,18 +369,18 @@ class Codec:
             return
         if weigh(bytes(data), limit) > limit:
             raise CodecError(
-                f"it would take more than {limit} bytes of memory here, which is what a client's message may: "
+                f"it would take more than {limit} bytes of memory here, the limit for a client's message: "
                 f"send less at once, or raw bytes, or raise NodeConfig(client_decoded_bytes=…)"
             )
 
     def take_failure(self) -> CodecError | None:
-        """Return why part of the last frame could not be decoded, and forget it."""
+        """Return and clear the decoding error of the last frame, if any."""
         failure, self.failure = self.failure, None
         return failure
 
     def _pack_slowly(self, value: object) -> bytes:
-        """Pack with every str looked at; the error says why, but not where."""
-        self._spell_text = True
+        """Pack `value`, checking every str for lone surrogates. Errors have a reason but no path."""
+        self._check_surrogates = True
         try:
             return self._pack(self._plain(value))
         except CodecError:
@@ -404,7 +390,7 @@ class Codec:
         except Exception as error:
             raise CodecError(TOO_DEEP if "recursion limit" in str(error) else str(error)) from error
         finally:
-            self._spell_text = False
+            self._check_surrogates = False
 
     def _refusal(self, value: object) -> str | None:
         try:
@@ -418,7 +404,7 @@ class Codec:
         return cast("Callable[[object], bytes]", packer.pack)
 
     def _encode(self, value: object) -> object:
-        """Take a value apart that msgpack does not know, one level of packers further down."""
+        """Encode a value that msgpack lacks as an extension, using the packer of the next nesting level."""
         depth = self._depth
         if depth == MAX_DEPTH:
             raise CodecError(TOO_DEEP)
@@ -429,11 +415,11 @@ class Codec:
         code, take_apart = self._take_apart.get(kind) or self._take_apart_for(kind)
         self._depth = depth + 1
         try:
-            if depth == _UNGUARDED and is_deeper_than(_NESTED, value):
+            if depth == _DEPTH_CHECK_AT and is_deeper_than(_REMAINING_DEPTH_MAX, value):
                 # Each packer counts its own levels of lists; together they would overflow the C stack.
                 raise CodecError(TOO_DEEP)
             parts = take_apart(value)
-            if self._apart is not None or self._spell_text:
+            if self._out_of_band is not None or self._check_surrogates:
                 data = pack(self._plain(parts))
             else:
                 data = pack(parts)
@@ -443,7 +429,7 @@ class Codec:
                         data = pack(plain)
         finally:
             self._depth = depth
-        if len(data) > _KEPT:
+        if len(data) > _PACKER_BUFFER_MAX:
             self._packers[depth] = self._packer()
         return _ExtType(code, data)
 
@@ -471,21 +457,20 @@ class Codec:
         )
 
     def _plain(self, value: object) -> object:
-        """Return `value` with what msgpack would not keep replaced, in copies of the containers around it.
+        """Replace values that msgpack would mishandle by extensions, copying the containers that hold them.
 
-        That is memory that msgpack would take for bytes, text that it refuses, and, while
-        buffers are set apart, large bytes.
+        This applies to bytearray, memoryview, str with lone surrogates and, during `pack_parts`, large bytes.
         """
         kind = type(value)
         if kind is list:
             items = cast("list[object]", value)
-            if not self._may_hide_in(items):
+            if not self._may_need_replacing(items):
                 return value
             plain = [item if type(item) in _NUMBERS else self._plain(item) for item in items]
             return value if all(map(operator.is_, plain, items)) else plain
         if kind is dict:
             mapping = cast("dict[object, object]", value)
-            if not (self._may_hide_in(mapping) or self._may_hide_in(mapping.values())):
+            if not (self._may_need_replacing(mapping) or self._may_need_replacing(mapping.values())):
                 return value
             replaced = {self._plain(key): self._plain(item) for key, item in mapping.items()}
             is_same = all(map(operator.is_, replaced, mapping)) and all(
@@ -494,32 +479,32 @@ class Codec:
             return value if is_same else replaced
         if kind is bytearray or kind is memoryview:
             return self._encode(value)
-        if kind is bytes and self._apart is not None and len(cast("bytes", value)) >= OUT_OF_BAND:
-            return self._set_apart(memoryview(cast("bytes", value)), Code.BYTES_APART)
-        if kind is str and self._spell_text and not _is_utf8(cast("str", value)):
+        if kind is bytes and self._out_of_band is not None and len(cast("bytes", value)) >= OUT_OF_BAND:
+            return self._add_out_of_band(memoryview(cast("bytes", value)), Code.BYTES_APART)
+        if kind is str and self._check_surrogates and not _is_utf8(cast("str", value)):
             return self._encode(value)
         return value
 
-    def _may_hide_in(self, items: Iterable[object]) -> bool:
+    def _may_need_replacing(self, items: Iterable[object]) -> bool:
         kinds = set(map(type, items))
         return (
             not _NOT_PLAIN.isdisjoint(kinds)
-            or (self._apart is not None and bytes in kinds)
-            or (self._spell_text and str in kinds)
+            or (self._out_of_band is not None and bytes in kinds)
+            or (self._check_surrogates and str in kinds)
         )
 
     def _bulk(self, data: memoryview) -> object:
-        if self._apart is not None and data.nbytes >= OUT_OF_BAND:
-            return self._set_apart(data, Code.APART)
+        if self._out_of_band is not None and data.nbytes >= OUT_OF_BAND:
+            return self._add_out_of_band(data, Code.APART)
         return bytes(data)
 
-    def _set_apart(self, data: memoryview, code: Code) -> object:
-        apart = cast("list[memoryview]", self._apart)
+    def _add_out_of_band(self, data: memoryview, code: Code) -> object:
+        apart = cast("list[memoryview]", self._out_of_band)
         apart.append(data)
         return _ExtType(int(code), _packb(len(apart) - 1))
 
     def _class_parts(self, cls: type) -> str | bytes:
-        """Return an actor class's name, if the others can look it up; any other class is a matter for pickle."""
+        """Return the wire name of an importable actor class, or the pickle of any other class."""
         is_named = self._actor_type is not None and issubclass(cls, self._actor_type) and not travels_by_value(cls)
         if is_named and find_class(name := wire_name(cls)) is cls:
             return name
@@ -530,9 +515,9 @@ class Codec:
     def _class_from(self, parts: str | bytes) -> object:
         if not isinstance(parts, str):
             return self._unpickle(parts)
-        cls = self._class(parts)
+        cls = self._resolve_class(parts)
         if self._actor_type is None or not issubclass(cls, self._actor_type):
-            raise CodecError(f"{cls!r} came as an actor class, and is none here")
+            raise CodecError(f"{cls!r} was sent as an actor class, but is not one on this node")
         return cls
 
     def _pickle(self, value: object) -> bytes:
@@ -541,7 +526,7 @@ class Codec:
     def _unpack_at(self, depth: int, data: bytes | memoryview, is_admitted: bool = False) -> Any:
         if not is_admitted:
             self.admit(data)
-        if depth < _ON_THE_STACK:
+        if depth < _STACK_LEVELS:
             if self._pairs_hook is None:
                 return _unpackb(data, ext_hook=self._decode, strict_map_key=False, use_list=True)
             return _unpackb(
@@ -559,7 +544,7 @@ class Codec:
         return value
 
     def _decode(self, code: int, data: bytes) -> object:
-        """Put a value together again; what fails is None, and is remembered in `failure`."""
+        """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
             return None
         depth = self._decode_depth
@@ -574,21 +559,23 @@ class Codec:
             if self.failure is not None:
                 return None
             if type(parts) not in extensions.PARTS[code]:
-                raise CodecError(f"a value of extension {_code_name(code)} came of a {type(parts).__name__}")
+                raise CodecError(
+                    f"a value of extension {_code_name(code)} has a payload of the wrong type, {type(parts).__name__}"
+                )
             return self._put_together[code](parts)
         except CodecError as error:
             self.failure = error
         except Exception as error:
-            self.failure = CodecError(f"a value of extension {_code_name(code)} came malformed: {error!r}")
+            self.failure = CodecError(f"a value of extension {_code_name(code)} is malformed: {error!r}")
         finally:
             self._decode_depth = depth
             self._nested -= len(data)
         return None
 
     def _dict(self, pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-        """Make a dict for a peer that may choose keys so that they meet."""
+        """Build a dict from a peer that might have crafted colliding keys."""
         try:
-            self._check_hashed([key for key, _ in pairs])
+            self._bounds.check_hashed([key for key, _ in pairs])
         except CodecError as error:
             self.failure = self.failure or error
             return {}
@@ -596,46 +583,18 @@ class Codec:
 
     def _set_reader(self, make: Callable[[Any], object]) -> Callable[[Any], object]:
         def read(parts: Any) -> object:
-            self._check_hashed(parts)
+            self._bounds.check_hashed(parts)
             return make(parts)
 
         return read
 
-    def _check_hashed(self, keys: list[Any]) -> None:
-        limit = self._bounds.hashed
-        assert limit is not None
-        if len(keys) > limit and not _SECRETLY_HASHED.issuperset(map(type, keys)):
-            raise CodecError(
-                f"a dict or set of {len(keys)} entries came from a client, not all of them str or bytes: it may have "
-                f"{limit}, because their hashes can be chosen; send a list of pairs, or raise "
-                f"NodeConfig(client_max_hashed=…)"
-            )
-
-    def _class(self, name: str) -> type:
-        """Return the class that a peer named."""
-        found = self._classes.get(name)
-        if found is None:
-            found = import_class(name) if self._allow_pickle else find_class(name)
-            if found is None:
-                raise CodecError(
-                    f"a value of class {name!r} came, and is not known here: import its module on this node "
-                    "too (and install it, if need be)"
-                )
-            if self._bounds.is_for_own_classes and not _is_own(found):
-                raise CodecError(
-                    f"a value of class {name!r} came from a client: it may send records and exceptions of the packages "
-                    "whose actors run here, and Python's own exceptions"
-                )
-            self._classes[name] = found
-        return found
-
     def _record_reader(self, code: int) -> Callable[[Any], object]:
         make = construct_record if self._bounds.is_for_own_classes else put_together_record
-        return lambda parts: make(code, self._class(parts[0]), parts[1])
+        return lambda parts: make(code, self._resolve_class(parts[0]), parts[1])
 
     def _error(self, parts: Any) -> object:
         make = construct_error if self._bounds.is_for_own_classes else put_together_error
-        return make(self._class(parts[0]), parts[1])
+        return make(self._resolve_class(parts[0]), parts[1])
 
     def _received_buffer(self, number: Any) -> memoryview:
         if not 0 <= number < len(self._received):
@@ -647,28 +606,18 @@ class Codec:
 
     def _unpickle(self, data: Any) -> object:
         if not self._allow_pickle:
-            raise CodecError("a pickled value came, and this node does not allow pickle")
+            raise CodecError("a pickled value was received, but this node does not allow pickle")
         return pickles.loads(data, self._ref_from_wire)
 
 
 def claims_much(data: bytes | memoryview) -> bool:
-    """Say whether a list in `data` may claim more elements than it has; a look at bytes, and so a guess."""
+    """Return whether `data` may declare a long list and so needs `check_msgpack`. False positives are possible."""
     raw = data if isinstance(data, bytes) else bytes(data)
     return _ARRAY_32 in raw or _ARRAY_16 in raw
 
 
-def _is_own(cls: type) -> bool:
-    """Say whether a class is one that applications make for their actors, or an exception of Python or ours."""
-    package = cls.__module__.partition(".")[0]
-    if package == "builtins":
-        return issubclass(cls, Exception)
-    return cls.__module__ == "ringcast.errors" or any(
-        package == actor.cls.__module__.partition(".")[0] for actor in imported_types()
-    )
-
-
-def _is_bulky(frame: object) -> bool:
-    """Say whether a large buffer stands in `frame` or in its elements; quick, and no more than a guess."""
+def has_large_buffer(frame: object) -> bool:
+    """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
     if not isinstance(frame, list | tuple):
         return True
     for item in cast("Sequence[object]", frame):
@@ -688,9 +637,9 @@ def _is_bulky(frame: object) -> bool:
 def _size(value: object) -> int:
     if isinstance(value, bytes | bytearray):
         return len(value)
-    if not hasattr(type(value), "nbytes"):  # its class is asked: a ref would take it for a message
+    if not hasattr(type(value), "nbytes"):  # check the class, because a ref treats any attribute as a message
         return 0
-    size: object = cast("Any", value).nbytes  # of a memoryview, and of an array
+    size: object = cast("Any", value).nbytes  # a memoryview or numpy array
     return size if isinstance(size, int) else 0
 
 

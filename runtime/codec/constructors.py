@@ -1,12 +1,12 @@
-"""Records and exceptions of clients: made by their classes' constructors, or refused.
+"""Rebuild clients' records and exceptions by calling their constructors.
 
-A member's records are put together from what they hold (`records`), since their constructors have run where the
-values were made. Nobody knows what a client ran. So what it sends goes through the class once more: constructors,
-``__post_init__``, and the checks of pydantic and msgspec. What a class sets by itself is as it sets it here: fields
-with ``init=False``, private attributes, and whatever else a record carries, are not taken from a client.
+A member's records are restored directly from their fields (see `records`), because the constructor ran at the sender. A
+client is not trusted to have run it. Its values therefore pass through the constructor, ``__post_init__`` and pydantic
+or msgspec validation again. Fields with ``init=False``, private attributes and other instance attributes are never
+taken from a client.
 
-A constructor gets the values of a record that was made before, and has to leave them as they are: one that turns
-euros into cents would do so twice. That is seen by comparing, and such a record is refused.
+The constructor receives the fields of an already constructed record, so it must be idempotent: one that converts euros
+to cents would convert twice. Such records are detected by comparison and rejected.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from ringcast.errors import CallError, CodecError, StoreError
 from ringcast.values import dataclass
 
 from ...actors.naming import wire_name
+from ...actors.signatures import signature
 from .exceptions import check_fields, content_of_error
 from .extensions import Code
 from .records import check_names, derives, fields_of, is_namedtuple, put_together_record
@@ -34,59 +35,59 @@ __all__ = ["construct_error", "construct_record"]
 Values = dict[str, Any]
 
 _NOTHING: Any = object()
-_ANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+_VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 _BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
-    """How a class is called.
+class _Constructor:
+    """The signature of a class's constructor.
 
     Attributes:
-        parameters: What it takes; nothing where only Python itself knows, as for its exceptions.
-        taken: Their names.
-        needed: Those without a default.
-        is_by_name: Whether each of them can be given by its name, and nothing else is taken.
-        is_open: Whether it takes more than has names.
-        renamed: The parameters of those fields whose names are others: pydantic's dataclasses go by aliases.
+        parameters: The parameters; empty if there is no signature, as for built-in exceptions.
+        accepted: The names of all parameters.
+        required: The names of the parameters without a default.
+        is_by_name: Whether every parameter can be passed by keyword, and none is variadic.
+        is_variadic: Whether the constructor takes ``*args`` or ``**kwargs``.
+        renamed: Parameter names by field name, where they differ: pydantic dataclasses use aliases.
     """
 
     parameters: tuple[inspect.Parameter, ...]
-    taken: frozenset[str]
-    needed: frozenset[str]
+    accepted: frozenset[str]
+    required: frozenset[str]
     is_by_name: bool
-    is_open: bool
+    is_variadic: bool
     renamed: Mapping[str, str]
 
 
-_forms: weakref.WeakKeyDictionary[type, _Form] = weakref.WeakKeyDictionary()
+_constructors: weakref.WeakKeyDictionary[type, _Constructor] = weakref.WeakKeyDictionary()
 
 
 def construct_record(code: int, cls: type[Any], content: Any) -> object:
-    """Return a client's record, made as its class makes it.
+    """Build a client's record through its constructor.
 
     Raises:
-        CodecError: If the class refuses it, or cannot be called with what a record holds.
+        CodecError: If the constructor rejects the fields or cannot be called with them.
     """
     make = _MAKERS.get(code)
-    return put_together_record(code, cls, content) if make is None else _made(cls, partial(make, cls, content))
+    return put_together_record(code, cls, content) if make is None else _guarded(cls, partial(make, cls, content))
 
 
 def construct_error(cls: type, content: Any) -> BaseException:
-    """Return a client's exception, made as its class makes it, with its notes.
+    """Build a client's exception through its constructor, and restore its notes.
 
     Raises:
-        CodecError: If the class refuses it, or cannot be called with what an exception holds.
+        CodecError: If the constructor rejects the arguments or cannot be called with them.
     """
-    return cast("BaseException", _made(cls, partial(_error, cls, content)))
+    return cast("BaseException", _guarded(cls, partial(_error, cls, content)))
 
 
-def _made(cls: type, make: Callable[[], object]) -> object:
+def _guarded(cls: type, make: Callable[[], object]) -> object:
     try:
         return make()
     except (CodecError, KeyboardInterrupt):
         raise
-    except BaseException as error:  # a constructor that ends its program must not end this node
+    except BaseException as error:  # a constructor that calls `sys.exit` must not stop this node
         what = f"{wire_name(cls)} refuses what a client has sent: {type(error).__name__}: {error}"
         raise CodecError(what) from error
 
@@ -94,17 +95,17 @@ def _made(cls: type, make: Callable[[], object]) -> object:
 # ---- calling a class -----------------------------------------------------------------------------
 
 
-def _settled(cls: type, came: Values, make: Callable[[Values], Any]) -> Any:
-    """Return what `make` makes of the values that came, if it would do no more to what it has made.
+def _construct_checked(cls: type, received: Values, make: Callable[[Values], Any]) -> Any:
+    """Build a record from the received values, checking that `make` is idempotent on them.
 
     Raises:
-        CodecError: If it would.
+        CodecError: If a second construction changes the fields again.
     """
-    made = make(came)
-    changed = _changed(made, came)
-    if changed:  # values may have been put in order, which is done once
+    made = make(received)
+    changed = _changed(made, received)
+    if changed:  # normalizing values is allowed, if a second pass leaves them unchanged
         now = {name: getattr(made, name) for name in changed if hasattr(made, name)}
-        _refuse_changed(cls, _changed(make({**came, **now}), now))
+        _refuse_changed(cls, _changed(make({**received, **now}), now))
     return made
 
 
@@ -130,44 +131,44 @@ def _refuse_changed(cls: type, names: Iterable[str]) -> None:
     if changed := ", ".join(names):
         raise CodecError(
             f"a client has sent a {wire_name(cls)}, and its constructor makes something else of the {changed} that it "
-            f"has: let it leave alone what it has made before, or have clients send plain values"
+            f"has: make the constructor idempotent, or have clients send plain values"
         )
 
 
-def _form_of(cls: type[Any]) -> _Form:
-    form = _forms.get(cls)
+def _constructor_of(cls: type[Any]) -> _Constructor:
+    form = _constructors.get(cls)
     if form is None:
         try:
-            parameters = tuple(inspect.signature(cls).parameters.values())
+            parameters = tuple(signature(cls).parameters.values())
         except ValueError:
             parameters = ()
-        taken = frozenset(one.name for one in parameters)
+        accepted = frozenset(one.name for one in parameters)
         ours: Mapping[str, Any] = getattr(cls, "__pydantic_fields__", {}) if dataclasses.is_dataclass(cls) else {}
-        aliases = {name: _alias(field) for name, field in ours.items() if name not in taken}
-        form = _forms[cls] = _Form(
+        aliases = {name: _alias(field) for name, field in ours.items() if name not in accepted}
+        form = _constructors[cls] = _Constructor(
             parameters,
-            taken,
-            frozenset(one.name for one in parameters if one.default is one.empty and one.kind not in _ANY),
+            accepted,
+            frozenset(one.name for one in parameters if one.default is one.empty and one.kind not in _VARIADIC),
             all(one.kind in _BY_NAME for one in parameters),
-            any(one.kind in _ANY for one in parameters),
+            any(one.kind in _VARIADIC for one in parameters),
             {name: alias for name, alias in aliases.items() if alias is not None},
         )
     return form
 
 
-def _called(cls: type[Any], values: Values, in_order: int = 0) -> Any:
-    """Call a class with those of the values that it has parameters for.
+def _call(cls: type[Any], values: Values, positional: int = 0) -> Any:
+    """Call a class with the values for which it has parameters.
 
     Args:
         cls: The class.
-        values: By the names of parameters.
-        in_order: How many of them are given without their names, where both can be done.
+        values: The values by parameter name.
+        positional: How many values to pass positionally, where a parameter allows both ways.
 
     Raises:
-        CodecError: If there is none for a parameter that needs one.
+        CodecError: If a required parameter has no value.
     """
-    form = _form_of(cls)
-    if form.is_by_name and not in_order and form.needed <= values.keys() <= form.taken:
+    form = _constructor_of(cls)
+    if form.is_by_name and not positional and form.required <= values.keys() <= form.accepted:
         return cls(**values)
     args, named, values = list[Any](), Values(), dict(values)
     for parameter in form.parameters:
@@ -183,7 +184,7 @@ def _called(cls: type[Any], values: Values, in_order: int = 0) -> Any:
             )
         elif kind is inspect.Parameter.POSITIONAL_ONLY:
             args.append(values.pop(name, parameter.default))
-        elif name in values and len(args) < in_order and not named and kind is not inspect.Parameter.KEYWORD_ONLY:
+        elif name in values and len(args) < positional and not named and kind is not inspect.Parameter.KEYWORD_ONLY:
             args.append(values.pop(name))
         elif name in values:
             named[name] = values.pop(name)
@@ -199,17 +200,19 @@ def _dataclass(cls: type[Any], content: Any) -> object:
     if cls.__dictoffset__ == 0 and not fields.keys() >= content.keys():
         [unknown, *_] = content.keys() - fields.keys()
         raise CodecError(f"{wire_name(cls)} has no field {unknown!r} here: is this node older?")
-    form = _form_of(cls)
+    form = _constructor_of(cls)
     renamed = form.renamed
     given = {name: value for name, value in content.items() if name in fields and fields[name].init}
     if renamed:
-        made = _settled(cls, given, lambda values: _called(cls, {renamed.get(n, n): v for n, v in values.items()}))
+        made = _construct_checked(
+            cls, given, lambda values: _call(cls, {renamed.get(n, n): v for n, v in values.items()})
+        )
     else:
-        made = _settled(cls, given, partial(_called, cls))
-    if not form.is_open:
-        if form.taken <= {renamed.get(name, name) for name in fields}:
-            own = {name: value for name, value in given.items() if renamed.get(name, name) not in form.taken}
-        else:  # something was made without what the client's constructor may have been given: it must be the same
+        made = _construct_checked(cls, given, partial(_call, cls))
+    if not form.is_variadic:
+        if form.accepted <= {renamed.get(name, name) for name in fields}:
+            own = {name: value for name, value in given.items() if renamed.get(name, name) not in form.accepted}
+        else:  # the client may have passed arguments that are not fields, so every field must match
             own = {name: value for name, value in content.items() if name in fields}
         _refuse_changed(cls, _changed(made, own))
     return made
@@ -218,13 +221,18 @@ def _dataclass(cls: type[Any], content: Any) -> object:
 def _namedtuple(cls: type[Any], content: Any) -> object:
     items: object = content[0]
     if not is_namedtuple(cls) or not isinstance(items, list) or len(cast("list[object]", items)) != len(cls._fields):
-        raise CodecError(f"{cls!r} is no named tuple of what came here")
-    came: Values = dict(zip(cls._fields, cast("list[object]", items), strict=True))
-    made = _settled(cls, came, partial(_called, cls))
-    form = _form_of(cls)
-    if not form.is_open:
-        taken = form.taken
-        _refuse_changed(cls, _changed(made, came if taken - came.keys() else {n: came[n] for n in came.keys() - taken}))
+        raise CodecError(f"{cls!r} is not a named tuple with the received fields here")
+    received: Values = dict(zip(cls._fields, cast("list[object]", items), strict=True))
+    made = _construct_checked(cls, received, partial(_call, cls))
+    form = _constructor_of(cls)
+    if not form.is_variadic:
+        accepted = form.accepted
+        _refuse_changed(
+            cls,
+            _changed(
+                made, received if accepted - received.keys() else {n: received[n] for n in received.keys() - accepted}
+            ),
+        )
     return made
 
 
@@ -233,19 +241,19 @@ def _namedtuple(cls: type[Any], content: Any) -> object:
 
 def _model(cls: type[Any], content: Any) -> object:
     if not derives(cls, "pydantic", "BaseModel"):
-        raise CodecError(f"{cls!r} is no pydantic model here")
+        raise CodecError(f"{cls!r} is not a pydantic model here")
     check_names(content)
-    came, was_set = content["__dict__"], content["__pydantic_fields_set__"]
+    received, was_set = content["__dict__"], content["__pydantic_fields_set__"]
     extra: Values = content.get("__pydantic_extra__") or {}
-    check_names(came)
+    check_names(received)
     check_names(extra)
     fields = cls.model_fields
     given: Values = {name: value for name, value in extra.items() if name not in fields}
-    for name, value in came.items():
-        # A default need not pass the checks, so what still is one is left to the class.
+    for name, value in received.items():
+        # Defaults need not pass validation, so omit fields that still have theirs.
         if name in fields and (name in was_set or not _is_same(value, fields[name].default)):
             given[name] = value
-    made = _settled(cls, given, partial(_validated, cls))
+    made = _construct_checked(cls, given, partial(_validated, cls))
     object.__setattr__(made, "__pydantic_fields_set__", {name for name in given if name in was_set})
     return made
 
@@ -255,7 +263,7 @@ def _validated(cls: type[Any], values: Values) -> Any:
         return cls.model_validate(values["root"]) if values else cls()
     form = _model_form_of(cls)
     if coded := form.coded & values.keys():
-        values = values | _coded(cls, {name: values[name] for name in coded})
+        values = values | _encode_inputs(cls, {name: values[name] for name in coded})
     if form.aliases is None:
         return cls.model_validate(values, by_alias=False, by_name=True)
     return cls.model_validate({form.aliases.get(name, name): value for name, value in values.items()})
@@ -263,11 +271,11 @@ def _validated(cls: type[Any], values: Values) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class _ModelForm:
-    """How a model is made.
+    """How to pass field values to a pydantic model's validation.
 
     Attributes:
-        aliases: What its fields are called where a constructor takes them; None if their own names will do.
-        coded: Fields that hold what their input says in another form: the text of a `Json`, or what is in Base64.
+        aliases: Input names by field name; None if the model accepts field names.
+        coded: Fields that decode their input, such as `Json` and Base64 types.
     """
 
     aliases: Mapping[str, str] | None
@@ -283,14 +291,14 @@ def _model_form_of(cls: type[Any]) -> _ModelForm:
         fields: Mapping[str, Any] = cls.model_fields
         aliases: dict[str, str] | None = None
         has_own = cls.__init__ is not sys.modules["pydantic"].BaseModel.__init__
-        if has_own or "by_name" not in inspect.signature(cls.model_validate).parameters:  # pydantic before 2.11
-            # The model's own constructor passes on what it is given, and pydantic looks for that by its aliases.
+        if has_own or "by_name" not in signature(cls.model_validate).parameters:  # pydantic before 2.11
+            # A custom constructor forwards its arguments, and pydantic looks them up by alias.
             goes_by_names = cls.model_config.get("populate_by_name") or cls.model_config.get("validate_by_name")
-            taken = inspect.signature(cls.__init__).parameters
+            accepted = signature(cls.__init__).parameters
             aliases = {
                 name: alias
                 for name, field in fields.items()
-                if not goes_by_names and name not in taken and (alias := _alias(field)) is not None
+                if not goes_by_names and name not in accepted and (alias := _alias(field)) is not None
             }
         coded = frozenset(name for name, field in fields.items() if _is_coded((field.annotation, *field.metadata)))
         form = _model_forms[cls] = _ModelForm(aliases, coded)
@@ -298,7 +306,7 @@ def _model_form_of(cls: type[Any]) -> _ModelForm:
 
 
 def _is_coded(kinds: Iterable[Any]) -> bool:
-    """Return whether one of pydantic's types that decode their input is among these annotations, or in them."""
+    """Return whether these annotations contain, at any depth, a pydantic type that decodes its input."""
     for kind in kinds:
         named = kind if isinstance(kind, type) else type(kind)
         if (named.__module__ == "pydantic.types" and named.__name__ in _CODED) or _is_coded(get_args(kind)):
@@ -309,8 +317,8 @@ def _is_coded(kinds: Iterable[Any]) -> bool:
 _CODED = frozenset({"EncodedBytes", "EncodedStr", "Json"})
 
 
-def _coded(cls: type[Any], values: Values) -> Values:
-    """Return the values of such fields as the class takes them."""
+def _encode_inputs(cls: type[Any], values: Values) -> Values:
+    """Encode the values of `Json` and Base64 fields back into their input form."""
     holder: Any = cast("Any", cls).__new__(cls)
     state = {"__dict__": values, "__pydantic_fields_set__": set(values)}
     holder.__setstate__(state | {"__pydantic_extra__": None, "__pydantic_private__": None})
@@ -326,19 +334,19 @@ def _alias(field: Any) -> str | None:
 
 def _struct(cls: type[Any], content: Any) -> object:
     if not derives(cls, "msgspec", "Struct"):
-        raise CodecError(f"{cls!r} is no msgspec Struct here")
+        raise CodecError(f"{cls!r} is not a msgspec Struct here")
     check_names(content)
     if not set(cls.__struct_fields__) >= content.keys():
         [unknown, *_] = content.keys() - set(cls.__struct_fields__)
         raise CodecError(f"{wire_name(cls)} has no field {unknown!r} here: is this node older?")
-    return _settled(cls, content, partial(_converted, cls))
+    return _construct_checked(cls, content, partial(_converted, cls))
 
 
 def _converted(cls: type[Any], values: Values) -> Any:
-    """Return the Struct as if it had been decoded, for its constructor checks no types."""
+    """Build a Struct with `msgspec.convert`, because its constructor does not check types."""
     msgspec: Any = sys.modules["msgspec"]
     defaults, tag = _struct_form_of(cls)
-    # A default need not pass the checks, so what still is one is left to the class. A Flag is a number to msgspec.
+    # Defaults need not pass validation, so omit fields that still have theirs. msgspec expects a Flag as a number.
     plain = {
         name: value.value if isinstance(value, enum.Flag) else value
         for name, value in values.items()
@@ -349,10 +357,14 @@ def _converted(cls: type[Any], values: Values) -> Any:
             names = list(values)
             while names and names[-1] not in plain:
                 names.pop()
-            return msgspec.convert([*tag, *(plain.get(name, values[name]) for name in names)], cls, dec_hook=_kept)
+            return msgspec.convert(
+                [*tag, *(plain.get(name, values[name]) for name in names)], cls, dec_hook=_accept_instance
+            )
         encoded = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
-        return msgspec.convert({key: plain[name] for name, key in encoded if name in plain}, cls, dec_hook=_kept)
-    except TypeError:  # it has a field of a type that msgspec never decodes, so nobody's values are checked
+        return msgspec.convert(
+            {key: plain[name] for name, key in encoded if name in plain}, cls, dec_hook=_accept_instance
+        )
+    except TypeError:  # msgspec does not support one of the field types, so it never validates this class
         return cls(**values)
 
 
@@ -360,7 +372,7 @@ _struct_forms: weakref.WeakKeyDictionary[type, tuple[Values, list[object]]] = we
 
 
 def _struct_form_of(cls: type[Any]) -> tuple[Values, list[object]]:
-    """Return the defaults of a Struct's fields, and what stands ahead of its values where they go by their order."""
+    """Return a Struct's field defaults, and the tag (if any) that precedes its values in array form."""
     form = _struct_forms.get(cls)
     if form is None:
         msgspec: Any = sys.modules["msgspec"]
@@ -371,8 +383,8 @@ def _struct_form_of(cls: type[Any]) -> tuple[Values, list[object]]:
     return form
 
 
-def _kept(kind: Any, value: Any) -> Any:
-    """Return a value of a class that msgspec does not know."""
+def _accept_instance(kind: Any, value: Any) -> Any:
+    """Accept a value that already has the expected custom type; msgspec's ``dec_hook``."""
     if isinstance(value, kind):
         return value
     raise ValueError(f"Expected `{kind.__name__}`, got `{type(value).__name__}`")
@@ -381,31 +393,31 @@ def _kept(kind: Any, value: Any) -> Any:
 # ---- exceptions ----------------------------------------------------------------------------------
 
 
-_OF_PYTHON = frozenset({"name", "name_from", "path"})
-"""What an `ImportError` and the like hold beside their arguments, and take by name."""
+_BUILT_IN_KEYWORDS = frozenset({"name", "name_from", "path"})
+"""Attributes that built-in exceptions such as `ImportError` take as keyword arguments."""
 
 
 def _error(cls: type[Any], content: Any) -> BaseException:
     if not issubclass(cls, BaseException):
-        raise CodecError(f"{cls!r} is no exception here")
+        raise CodecError(f"{cls!r} is not an exception class here")
     args: list[object]
     attributes: Values
     args, attributes, *maker = content
     if type(args) is not list or maker:
-        raise CodecError("an exception came of something else than its arguments and attributes")
+        raise CodecError("a received exception is malformed: expected its arguments and attributes")
     check_names(attributes)
-    named = [one for one in _form_of(cls).parameters if one.kind not in _ANY]
+    named = [one for one in _constructor_of(cls).parameters if one.kind not in _VARIADIC]
     made: BaseException
     if any(one.name in attributes for one in named):
-        # What a constructor keeps has the names of its parameters; what it has handed on stands in `args`.
+        # Fill parameters from attributes of the same name, and the other required ones from `args`.
         rest = iter(args)
         unnamed = {
             one.name: next(rest, None) for one in named if one.name not in attributes and one.default is one.empty
         }
         values = unnamed | {one.name: attributes[one.name] for one in named if one.name in attributes}
-        made = _called(cls, values, len(args))  # one that hands nothing on has in `args` what came without a name
+        made = _call(cls, values, len(args))  # without `super().__init__`, `args` holds the positional arguments
     elif cls.__module__ == "builtins":
-        made = cls(*args, **{name: value for name, value in attributes.items() if name in _OF_PYTHON})
+        made = cls(*args, **{name: value for name, value in attributes.items() if name in _BUILT_IN_KEYWORDS})
     else:
         made = cls(*args)
     if not _is_same(content_of_error(made)[0], args):
@@ -426,4 +438,4 @@ _MAKERS: MappingProxyType[int, Callable[[type[Any], Any], object]] = MappingProx
         Code.STRUCT: _struct,
     }
 )
-"""Not an Enum: its members are there already."""
+"""Record builders by code. Enums need none, because their members already exist."""

@@ -1,9 +1,8 @@
-"""How much memory a packed value would take, found out before it is built.
+"""Estimate the memory that a packed value needs, without decoding it.
 
-For peers that are not members, and only for values so large that `EXPANSION` times their bytes is more
-than such a peer may have built: a walk in Python over each value, a quarter of a microsecond for each. It
-goes into extensions, whose payloads are packed values themselves, and ends as soon as the limit is passed,
-so what it costs is bounded, too. All figures are upper bounds for CPython on 64 bits.
+The estimate is used only for non-members, and only if `EXPANSION` times the packed size exceeds their limit. The scan
+takes about 0.25 microseconds per value and descends into extensions. It stops once the limit is exceeded, which bounds
+its own cost. All sizes are upper bounds for 64-bit CPython.
 """
 
 from __future__ import annotations
@@ -14,12 +13,12 @@ from typing import Final
 
 from .extensions import Code
 
-_POINTER: Final = 8  # in the list or dict around it; a dict's entry is counted with the dict
+_POINTER: Final = 8  # the slot in the enclosing container; dict entries are counted with the dict
 _LIST: Final = 64
 _DICT: Final = 240
 _ENTRY: Final = 100
 _EXTENSION: Final = 240  # an empty set is 216 bytes, most are less
-_PLACES: Final = 128
+_SET_SLOTS: Final = 128
 _BYTES: Final = 48
 _STR: Final = 80
 _CHARACTER: Final = 4  # one character beyond the BMP makes all of a str take four bytes each
@@ -39,14 +38,14 @@ _LENGTHS: Final = {
     0xDE: Struct(">xH"),
     0xDF: Struct(">xI"),
 }
-"""By first byte: where the length stands, of what is not told by the first byte alone."""
+"""Header layouts of the msgpack types that have a length field, by first byte."""
 
 _SETS: Final = frozenset({Code.SET, Code.FROZENSET})
 _FIXED_EXTENSIONS: Final = {0xD4: 1, 0xD5: 2, 0xD6: 4, 0xD7: 8, 0xD8: 16}
 
 
 def _steps_and_costs() -> tuple[list[int], list[int]]:
-    """Return the bytes and the cost of each value that its first byte tells all of; 0 bytes for others."""
+    """Return the packed size and the memory cost for each first byte. The size is 0 if a header must be read."""
     steps, costs = [1] * 256, [_POINTER] * 256
     for entries in range(16):
         costs[0x80 + entries] += _DICT + entries * _ENTRY if entries else _LIST
@@ -69,21 +68,21 @@ _STEPS, _COSTS = _steps_and_costs()
 
 
 PART = 1000
-"""Values between two pauses of `weigh_slowly`: a fifth of a millisecond."""
+"""Values that `weigh_slowly` scans between yields: about 0.2 ms."""
 
 EXTENSION_VALUES: Final = 10
-"""Values that an extension counts as there: Python puts it together, in five microseconds."""
+"""An extension counts as this many values, because decoding it in Python takes about five microseconds."""
 
 
 def weigh(data: bytes, limit: int) -> int:
-    """Return how many bytes of memory the values in `data` take when they are decoded, at most.
+    """Return an upper bound on the bytes of memory that `data` occupies once decoded.
 
     Args:
-        data: Packed values that `check_msgpack` has let pass.
-        limit: Bytes; more is not counted any further.
+        data: Packed values that have passed `check_msgpack`.
+        limit: Counting stops once the estimate exceeds this many bytes.
 
     Raises:
-        ValueError: If an extension does not hold whole values.
+        ValueError: If an extension ends in the middle of a value.
     """
     weighing = weigh_slowly(data, limit)
     while True:
@@ -94,7 +93,7 @@ def weigh(data: bytes, limit: int) -> int:
 
 
 def weigh_slowly(data: bytes, limit: int) -> Generator[None, None, int]:
-    """Do the same in parts of `PART` values each, so that others may be served in between."""
+    """Like `weigh`, but yield after every `PART` values so that the caller can let other work run."""
     position, end, ends, cost, left = 0, len(data), list[int](), 0, PART
     while cost <= limit:
         left -= 1
@@ -132,9 +131,9 @@ def weigh_slowly(data: bytes, limit: int) -> Generator[None, None, int]:
                 cost += _STR + length * _CHARACTER
                 position += length
             case _:
-                # Its payload is copied; a set that has just grown has eight places for each element.
+                # An extension's payload is copied. A set that has just grown has eight slots per element.
                 is_set = data[position - 1] in _SETS
-                cost += _EXTENSION + length + (length * _PLACES if is_set else 0)
+                cost += _EXTENSION + length + (length * _SET_SLOTS if is_set else 0)
                 ends.append(end)
                 end = position + length
                 left -= EXTENSION_VALUES - 1

@@ -1,9 +1,8 @@
-"""Why a value cannot travel, and where in it the culprit stands.
+"""Find which part of a value cannot be serialized, for the error message.
 
-A codec that refuses knows the reason but not the place: it sees one leaf at a time. So after a
-refusal the value is walked from its root, each time into the first part that is refused by
-itself, until none is: that is the culprit. The walk is a loop, not a recursion, and packs
-parts again and again; it is run once for a programming error, never for a value that can travel.
+The codec sees one leaf at a time, so it knows why packing failed but not where. `explain` starts at the root and
+descends into the first part that fails on its own, until no part does. This packs parts repeatedly, which is acceptable
+because it runs only after an error.
 """
 
 from __future__ import annotations
@@ -18,16 +17,16 @@ TOO_DEEP = "it is nested too deeply, or contains itself"
 ACTOR_REFUSED = "an actor cannot travel, only references to it: pass `self.context.me` instead of `self`"
 
 _STEPS_TO_A_CYCLE = 16
-"""How far a value that is too deep is walked to see whether it contains itself."""
+"""Levels to descend into a too deeply nested value in search of a cycle."""
 
 
 def explain(value: object, root: str, refusal: Callable[[object], str | None]) -> CodecError:
-    """Return the error for a value that was refused.
+    """Return a `CodecError` with the path of the part of `value` that cannot be packed.
 
     Args:
-        value: The value; if it is not refused after all (it was changed since), the error says so.
-        root: What the path starts with, such as ``args``.
-        refusal: Says why a value cannot be packed by itself, or returns None if it can.
+        value: The value that failed. If it has since been mutated and now packs, the error says so.
+        root: The start of the path, such as ``args``.
+        refusal: Returns the reason why a value cannot be packed, or None if it can.
     """
     path = root
     reason = refusal(value) or "it was changed while it was packed"
@@ -43,13 +42,13 @@ def explain(value: object, root: str, refusal: Callable[[object], str | None]) -
                 break
         else:
             break
-    if reason == TOO_DEEP:  # its leaf is as good as any other below the limit: name the whole
+    if reason == TOO_DEEP:  # no single part is at fault, so name the root
         path = root
     return CodecError(f"{path} cannot travel: {reason}", path)
 
 
 def is_deeper_than(limit: int, value: object) -> bool:
-    """Say whether `value` has parts more than `limit` levels down; a cycle has."""
+    """Return whether `value` is nested more than `limit` levels deep. A cyclic value always is."""
     open_levels = [parts_of(value)]
     while open_levels:
         _, part = next(open_levels[-1], ("", open_levels))
@@ -63,7 +62,7 @@ def is_deeper_than(limit: int, value: object) -> bool:
 
 
 def parts_of(value: Any) -> Iterator[tuple[str, object]]:
-    """Yield what `value` is made of, each part with the step that leads to it."""
+    """Yield (path step, part) for each direct part of `value`."""
     if isinstance(value, dict):
         for key, item in cast("dict[object, object]", value).items():
             yield f"<key {_short(key)}>", key
@@ -88,7 +87,7 @@ def _field_names(value: Any) -> Iterable[str]:
 
 
 def _attributes(value: object, names: Iterable[str] = ()) -> Iterator[tuple[str, object]]:
-    """Yield fields, then whatever else the instance holds: extra and private attributes of a model."""
+    """Yield the named fields, then all other attributes, including a model's extra and private ones."""
     inside: dict[str, object] = {name: getattr(value, name, None) for name in names}
     for more in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
         inside.update(getattr(value, more, None) or {})

@@ -1,13 +1,10 @@
-"""The extension types of the wire: how values that msgpack does not know are taken apart.
+"""The msgpack extension codes, and the encoding of standard library types.
 
-msgpack itself carries None, bool, int up to 64 bits, float, str, bytes, list and dict. Any
-other value travels as an extension: a code from the table `Code`, and as its payload one
-packed object, the value's *parts*. Taking apart is one step deep: the parts may hold further
-values of any kind, which the codec takes apart in turn. So each kind of value needs two small
-functions and nothing else, and no value can lose its type because of what it contains.
+msgpack supports None, bool, int up to 64 bits, float, str, bytes, list and dict. Any other value is sent as an
+extension: a `Code`, and one packed object called the value's *parts*. The codec encodes the parts recursively, so
+nested values keep their types. To support a new type, add a code and entries in `OF_TYPE`, `PUT_TOGETHER` and `PARTS`.
 
-Here are the values that need no more than themselves. Values of classes that are looked up by
-name are in `records`, raw memory is in `buffers`, exceptions in `failures`.
+`records`, `buffers` and `exceptions` encode the remaining types.
 """
 
 from __future__ import annotations
@@ -26,11 +23,11 @@ from typing import Any, cast
 from ringcast.errors import CodecError
 
 TakeApart = tuple[int, Callable[[Any], object]]
-"""A code, and the function that gives a value's parts."""
+"""An encoder: an extension code, and the function that returns a value's parts."""
 
 
 class Code(enum.IntEnum):
-    """The code of each extension; a part of the protocol: codes are added, never changed."""
+    """Extension codes. They are part of the wire protocol: add new ones, but never change one."""
 
     TUPLE = 1
     SET = 2
@@ -66,9 +63,9 @@ class Code(enum.IntEnum):
     SCALAR = 51
     """A numpy scalar."""
     APART = 52
-    """Memory that travels beside the frame, by its number; only inside the four above."""
+    """The index of an out-of-band buffer. Occurs only inside the four buffer extensions."""
     BYTES_APART = 53
-    """The same for a bytes object."""
+    """The index of an out-of-band buffer that holds a bytes object."""
 
     REF = 64
     PICKLE = 65
@@ -77,7 +74,7 @@ class Code(enum.IntEnum):
 
 
 INT_BYTES_MAX = 65536
-"""Bytes of the largest int: arithmetic on larger ones stops the loop."""
+"""Maximum size of an int in bytes. Arithmetic on larger ones would block the event loop."""
 
 EXPONENT_MAX = 999_999
 """The largest exponent of a Decimal, which is that of Python's default context."""
@@ -98,8 +95,8 @@ def _zone_key(zone: zoneinfo.ZoneInfo) -> str:
 
 
 def _zone(key: str) -> zoneinfo.ZoneInfo:
-    if _ZONE_KEY.fullmatch(key) is None:  # with dots it could name a module to zoneinfo, which imports tzdata's
-        raise CodecError(f"{key!r:.100} is no time zone's key")
+    if _ZONE_KEY.fullmatch(key) is None:  # dots could make zoneinfo import a module under tzdata
+        raise CodecError(f"{key!r:.100} is not a valid time zone key")
     try:
         return zoneinfo.ZoneInfo(key)
     except zoneinfo.ZoneInfoNotFoundError:
@@ -116,12 +113,12 @@ def _big_int_parts(value: int) -> bytes:
 
 def _big_int(parts: bytes) -> int:
     if len(parts) > INT_BYTES_MAX:
-        raise CodecError(f"an int of {len(parts)} bytes came, at most {INT_BYTES_MAX} may")
+        raise CodecError(f"an int of {len(parts)} bytes was received; the limit is {INT_BYTES_MAX}")
     return int.from_bytes(parts, "little", signed=True)
 
 
 def _checked_decimal(value: decimal.Decimal) -> decimal.Decimal:
-    """Return a number that arithmetic can be done with: `int` of a huge one takes all memory that there is."""
+    """Return `value`, rejecting exponents so large that `int(value)` would exhaust memory."""
     if value.is_finite() and value and abs(value.adjusted()) > EXPONENT_MAX:
         raise CodecError(f"a Decimal of exponent {value.adjusted()} cannot travel, at most {EXPONENT_MAX}")
     return value
@@ -176,7 +173,7 @@ OF_TYPE: MappingProxyType[type, TakeApart] = MappingProxyType(
         pathlib.PureWindowsPath: (Code.PATH, _pure_path_parts),
     }
 )
-"""How values of exactly these types are taken apart. int and str: those that msgpack refuses."""
+"""Encoders by exact type. Those for int and str handle only the values that msgpack rejects."""
 
 PUT_TOGETHER: MappingProxyType[int, Callable[[Any], object]] = MappingProxyType(
     {
@@ -199,7 +196,7 @@ PUT_TOGETHER: MappingProxyType[int, Callable[[Any], object]] = MappingProxyType(
         Code.PATH: lambda parts: _PATHS[parts[0]](parts[1]),
     }
 )
-"""The way back, by code. The functions raise whatever malformed parts make them raise."""
+"""Decoders by code. They may raise any exception on malformed parts."""
 
 _LIST, _BYTES, _STR, _INT = frozenset({list}), frozenset({bytes}), frozenset({str}), frozenset({int})
 
@@ -213,5 +210,7 @@ PARTS: MappingProxyType[int, frozenset[type]] = MappingProxyType(
         Code.CLASS: _STR | _BYTES,
     }
 )
-"""Of what each value is put together. Nothing else will do: a tuple of a range, say, or a bytearray of a
-number, would take as much memory as the range or the number says."""
+"""The allowed types of each extension's parts.
+
+Without this check, a few bytes could request a huge allocation, as in ``tuple(range(n))`` or ``bytearray(n)``.
+"""

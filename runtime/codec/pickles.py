@@ -1,16 +1,12 @@
-"""Pickle, for values of types that nobody here knows, between nodes that allow it.
+"""The pickle fallback for types that the codec does not support, between nodes that allow it.
 
-Pickles are made by cloudpickle, so that functions and classes of notebooks travel too, between nodes of one version
-of Python; another one refuses them (see `bytecode`). Four kinds of
-objects are treated apart wherever a pickler meets them:
+cloudpickle is used, so that functions and classes from notebooks can be sent. Such code loads only on the same Python
+version (see `bytecode`). Four kinds of objects get special handling:
 
-* a reference travels as its parts, and is bound to the node that loads it;
-* a class of a script that other nodes can import travels by its name, not by value as
-  cloudpickle would have it, so that it is the same class there;
-* an exception of a class that travels by value is rebuilt as others are (see `failures`), whatever its
-  constructor takes;
-* actors, open files, and events and queues of asyncio are refused. cloudpickle would send what they hold
-  now, and the two copies would know nothing of each other.
+* A ref is sent as its parts, and bound to the node that loads it.
+* A class from an importable script is sent by name rather than by value, so that it keeps its identity.
+* An exception of a by-value class is rebuilt as in `exceptions`, regardless of its constructor's signature.
+* Actors, open files, and asyncio events and queues are rejected, because a copy would be detached from the original.
 """
 
 from __future__ import annotations
@@ -34,10 +30,10 @@ _IN_MEMORY = (io.BytesIO, io.StringIO)
 
 
 def dumps(value: object, ref_type: type, ref_to_wire: Callable[[Any], list[Any]], actor_type: type | None) -> bytes:
-    """Return `value` pickled.
+    """Pickle `value`.
 
     Raises:
-        CodecError: If it holds something that pickle cannot take, an actor or an open file.
+        CodecError: If it contains an unpicklable or rejected object, such as an actor or an open file.
     """
     target = io.BytesIO()
     try:
@@ -51,10 +47,10 @@ def dumps(value: object, ref_type: type, ref_to_wire: Callable[[Any], list[Any]]
 
 
 def loads(data: bytes, ref_from_wire: Callable[[list[Any]], object]) -> object:
-    """Return the value of a pickle; it runs code of the sender's choice.
+    """Load a pickle. This runs code of the sender's choice.
 
     Raises:
-        CodecError: If it does not load here, or holds code of another version of Python; then nothing was loaded.
+        CodecError: If loading fails. Code from another Python version is rejected before anything is loaded.
     """
     plain = _unstamped(data)
     try:
@@ -102,7 +98,7 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
             elif isinstance(obj, _SIGNALS):
                 what = "asyncio.Event" if isinstance(obj, asyncio.Event) else "asyncio.Queue"
                 raise CodecError(
-                    f"an {what} cannot travel, for nobody would hear of it there: pass a ref, and call that"
+                    f"an {what} cannot travel, because the copy would be detached: pass a ref, and call that"
                 )
             return None
 

@@ -1,15 +1,12 @@
-"""Values of classes that go by name: enums, dataclasses, named tuples, models, structs.
+"""Serialization of records: enums, dataclasses, named tuples, pydantic models and msgspec Structs.
 
-A record travels as its class's wire name and its content by field name. It is rebuilt from the
-content alone: no constructor of a dataclass, named tuple or model runs again, since it ran when the
-value was made. So a class may gain a field that has a default while nodes still run the older
-version; a field that the receiver does not know is an error that names it. What a client sends
-is made anew, by its class (see `constructors`).
+A record is sent as its class's wire name and its fields. Dataclasses, named tuples and models are restored without
+running the constructor, which already ran at the sender. A class may gain a field with a default while other nodes run
+the older version. A field that the receiver cannot store is an error. Clients' records are built by `constructors`.
 
-A class that customises its own pickling (``__reduce__``, ``__getstate__``) has said that its
-fields are not its content, and one that builds on a built-in container has more content than
-its fields: neither is a record. Pydantic and msgspec are looked at only when the process has
-imported them.
+A class that customizes pickling (``__reduce__``, ``__getstate__``) or extends a built-in container is not a record,
+because its fields do not fully describe it. pydantic and msgspec are used only if the process has already imported
+them.
 """
 
 from __future__ import annotations
@@ -32,7 +29,7 @@ from ...actors.naming import find_class, travels_by_value, wire_name
 from .extensions import Code, TakeApart
 
 COMBINATIONS_MAX = 10_000
-"""Combinations of an enum.Flag that peers may make this process remember."""
+"""Maximum combinations of one `enum.Flag` that peers may make this process cache."""
 
 _BUILT_IN = (int, float, complex, str, bytes, bytearray, tuple, list, dict, set, frozenset)
 _NAMES = frozenset({str})
@@ -40,7 +37,7 @@ _PLAIN_STATES = (object.__getstate__, getattr(dataclasses, "_dataclass_getstate"
 
 
 def take_apart_record(cls: type[Any]) -> TakeApart | None:
-    """Return how records of `cls` are taken apart; None if it is none, or cannot be found by name."""
+    """Return the encoder for `cls`, or None if it is not a record class that can be found by name."""
     parts = content_of(cls)
     if parts is None or travels_by_value(cls):
         return None
@@ -52,14 +49,14 @@ def take_apart_record(cls: type[Any]) -> TakeApart | None:
 
 
 def put_together_record(code: int, cls: type[Any], content: Any) -> object:
-    """Return the record of one of the codes above, of a class that was found by its name."""
+    """Rebuild a record of `cls` whose code is in `RECORD_CODES`."""
     return _PUT_TOGETHER[code](cls, content)
 
 
 def content_of(cls: type[Any]) -> TakeApart | None:
-    """Return how records of `cls` are taken apart, without their class's name; None if it is none."""
+    """Return an encoder for the fields of `cls` without the class name, or None if it is not a record class."""
     if issubclass(cls, enum.Enum):
-        by_value = issubclass(cls, enum.Flag)  # whose combinations have no names
+        by_value = issubclass(cls, enum.Flag)  # flag combinations have no names
         return Code.ENUM, operator.attrgetter("value" if by_value else "name")
     if derives(cls, "pydantic", "BaseModel"):
         return Code.MODEL, lambda value: value.__getstate__()
@@ -67,23 +64,23 @@ def content_of(cls: type[Any]) -> TakeApart | None:
         return Code.STRUCT, lambda value: {name: getattr(value, name) for name in value.__struct_fields__}
     if is_namedtuple(cls):
         return Code.NAMEDTUPLE, lambda value: [list(value), getattr(value, "__dict__", None)]
-    if dataclasses.is_dataclass(cls) and _is_its_fields(cls):
+    if dataclasses.is_dataclass(cls) and _has_only_fields(cls):
         return Code.DATACLASS, _dataclass_content(cls)
     return None
 
 
 def is_namedtuple(cls: type[Any]) -> bool:
-    """Say whether `cls` is a class of named tuples, with no more content than these have."""
+    """Return whether `cls` is a named tuple class without custom pickling."""
     return _is_pickled_plainly(cls) and "_fields" in dir(cls) and issubclass(cls, tuple)
 
 
 def derives(cls: type[Any], module: str, name: str) -> bool:
-    """Say whether `cls` derives from a class of a module that is imported perhaps."""
+    """Return whether `cls` derives from ``module.name``, without importing the module."""
     base: object = getattr(sys.modules.get(module), name, None)
     return isinstance(base, type) and issubclass(cls, base)
 
 
-def _is_its_fields(cls: type[Any]) -> bool:
+def _has_only_fields(cls: type[Any]) -> bool:
     return (
         not issubclass(cls, _BUILT_IN) and _is_pickled_plainly(cls) and getattr(cls, "__getstate__") in _PLAIN_STATES  # noqa: B009
     )
@@ -101,16 +98,16 @@ def _slots(cls: type[Any]) -> list[str]:
 
 
 def keeps_all_in_dict(cls: type[Any]) -> bool:
-    """Whether a dataclass has no slots, so that its fields are what is in its ``__dict__``."""
+    """Return whether a dataclass stores all its fields in ``__dict__``."""
     return cls.__dictoffset__ != 0 and not _slots(cls)
 
 
 def is_frozen_record(cls: type[Any]) -> bool:
-    """Whether records of a class never change, as far as what they hold does not."""
+    """Return whether `cls` is a frozen dataclass without slots, cached properties or custom pickling."""
     return (
         dataclasses.is_dataclass(cls)
         and cast("Any", cls).__dataclass_params__.frozen
-        and _is_its_fields(cls)
+        and _has_only_fields(cls)
         and keeps_all_in_dict(cls)
         and not any(
             isinstance(member, functools.cached_property) for base in cls.__mro__ for member in vars(base).values()
@@ -124,7 +121,7 @@ def _dataclass_content(cls: type[Any]) -> Callable[[Any], object]:
 
     def content(value: Any) -> dict[str, object]:
         found: dict[str, object] = dict(cast("dict[str, object]", vars(value))) if has_dict else {}
-        found.pop("__orig_class__", None)  # Python's note that it was made as `Page[int](…)`
+        found.pop("__orig_class__", None)  # set by `typing` on instances created as `Page[int](…)`
         for name in slots:
             if hasattr(value, name):
                 found[name] = getattr(value, name)
@@ -135,79 +132,75 @@ def _dataclass_content(cls: type[Any]) -> Callable[[Any], object]:
 
 def _enum(cls: type[Any], content: Any) -> object:
     if not issubclass(cls, enum.Enum):
-        raise CodecError(f"{cls!r} is no Enum here")
+        raise CodecError(f"{cls!r} is not an Enum here")
     known = cls._value2member_map_
     if issubclass(cls, enum.Flag) and len(known) > COMBINATIONS_MAX and content not in known:
-        # Python remembers each combination for ever, valid or not.
+        # Python caches every combination permanently, valid or not.
         raise CodecError(f"more than {COMBINATIONS_MAX} combinations of {wire_name(cls)} have come")
     return cls[content] if isinstance(content, str) else cls(content)
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
-    """What is the same for all records of a dataclass.
+class _Layout:
+    """The field layout of a dataclass.
 
     Attributes:
-        fields: By name, in order.
-        slots: The names of those that are not kept in the instance's ``__dict__``.
+        fields: The fields by name, in definition order.
+        slots: The names of the fields stored in slots.
     """
 
     fields: dict[str, dataclasses.Field[Any]]
     slots: frozenset[str]
 
 
-_forms: weakref.WeakKeyDictionary[type[Any], _Form] = weakref.WeakKeyDictionary()
+_layouts: weakref.WeakKeyDictionary[type[Any], _Layout] = weakref.WeakKeyDictionary()
 
 
-def _form_of(cls: type[Any]) -> _Form:
-    form = _forms.get(cls)
-    if form is None:
-        if not dataclasses.is_dataclass(cls) or not _is_its_fields(cls):
-            raise CodecError(f"{cls!r} is no dataclass here")
-        form = _Form({field.name: field for field in dataclasses.fields(cls)}, frozenset(_slots(cls)))
-        _forms[cls] = form
-    return form
+def _layout_of(cls: type[Any]) -> _Layout:
+    layout = _layouts.get(cls)
+    if layout is None:
+        if not dataclasses.is_dataclass(cls) or not _has_only_fields(cls):
+            raise CodecError(f"{cls!r} is not a dataclass here")
+        layout = _Layout({field.name: field for field in dataclasses.fields(cls)}, frozenset(_slots(cls)))
+        _layouts[cls] = layout
+    return layout
 
 
 def fields_of(cls: type[Any]) -> dict[str, dataclasses.Field[Any]]:
     """Return the fields of a dataclass, by name.
 
     Raises:
-        CodecError: If it is none, or one that has more content than its fields.
+        CodecError: If `cls` is not a dataclass that its fields fully describe.
     """
-    return _form_of(cls).fields
+    return _layout_of(cls).fields
 
 
 def _dataclass(cls: type[Any], content: dict[str, object]) -> object:
-    form = _form_of(cls)
+    layout = _layout_of(cls)
     check_names(content)
     record = object.__new__(cls)
     attributes: dict[str, object] | None = getattr(record, "__dict__", None)
-    if attributes is not None and not form.slots:
+    if attributes is not None and not layout.slots:
         attributes.update(content)
     else:
         for name, value in content.items():
-            if name in form.slots:
+            if name in layout.slots:
                 object.__setattr__(record, name, value)
             elif attributes is not None:
                 attributes[name] = value
             else:
                 raise CodecError(f"{wire_name(cls)} has no field {name!r} here: is this node older?")
-    if not content.keys() >= form.fields.keys():
-        for name, field in form.fields.items():
+    if not content.keys() >= layout.fields.keys():
+        for name, field in layout.fields.items():
             if name not in content:
                 _set_default(record, field)
     return record
 
 
 def check_names(fields: Any) -> None:
-    """Refuse what is no dict of values by name.
-
-    Raises:
-        CodecError: If it is none.
-    """
+    """Raise `CodecError` unless `fields` is a dict with str keys."""
     if type(fields) is not dict or not _NAMES.issuperset(map(type, cast("dict[object, object]", fields))):
-        raise CodecError("a record came whose fields have no names")
+        raise CodecError("a received record is malformed: its fields have no names")
 
 
 def _set_default(record: object, field: dataclasses.Field[Any]) -> None:
@@ -216,7 +209,7 @@ def _set_default(record: object, field: dataclasses.Field[Any]) -> None:
     elif field.default_factory is not dataclasses.MISSING:
         value = field.default_factory()
     elif not field.init:
-        return  # `__post_init__` had not set it
+        return  # the field was unset at the sender too
     else:
         raise CodecError(f"field {field.name!r} of {wire_name(type(record))} did not come and has no default")
     object.__setattr__(record, field.name, value)
@@ -227,7 +220,7 @@ def _namedtuple(cls: type[Any], content: Any) -> object:
     if attributes is not None:
         check_names(attributes)
     if not is_namedtuple(cls) or len(items) != len(cast("Any", cls)._fields):
-        raise CodecError(f"{cls!r} is no named tuple of {len(items)} fields here")
+        raise CodecError(f"{cls!r} is not a named tuple of {len(items)} fields here")
     record = cast("object", cast("Any", tuple).__new__(cls, items))
     if attributes:
         vars(record).update(attributes)
@@ -236,7 +229,7 @@ def _namedtuple(cls: type[Any], content: Any) -> object:
 
 def _model(cls: type[Any], content: dict[str, Any]) -> object:
     if not derives(cls, "pydantic", "BaseModel"):
-        raise CodecError(f"{cls!r} is no pydantic model here")
+        raise CodecError(f"{cls!r} is not a pydantic model here")
     check_names(content)
     fields = content["__dict__"]
     check_names(fields)
@@ -252,7 +245,7 @@ def _model(cls: type[Any], content: dict[str, Any]) -> object:
 
 def _struct(cls: type[Any], content: dict[str, Any]) -> object:
     if not derives(cls, "msgspec", "Struct"):
-        raise CodecError(f"{cls!r} is no msgspec Struct here")
+        raise CodecError(f"{cls!r} is not a msgspec Struct here")
     check_names(content)
     return cls(**content)
 

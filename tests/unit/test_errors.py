@@ -1,4 +1,4 @@
-"""The tree of errors: what they say, and that they can be pickled with their fields."""
+"""The exception hierarchy: messages, and pickling with all fields."""
 
 import pickle
 

@@ -1,4 +1,4 @@
-"""`import ringcast` loads what a program that only defines actors needs, and nothing that takes long."""
+"""`import ringcast` loads only the modules needed to define actors, and defers slow imports."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ LATER = {
     "ringcast.security.authority": "when something is signed",
     "ringcast.testing": "for tests only",
 }
-"""By module: when it is loaded."""
+"""The deferred modules, each with the occasion on which it is imported."""
 
 SHOW = "import sys; before = set(sys.modules); import ringcast; print(*(set(sys.modules) - before))"
 
 
 @pytest.fixture(scope="module")
 def loaded() -> set[str]:
-    """Return what the import has loaded, in a process of its own."""
+    """Return the modules that `import ringcast` loads in a fresh process."""
     done = subprocess.run([sys.executable, "-c", SHOW], capture_output=True, text=True, timeout=60, check=True)
     return set(done.stdout.split())
 

@@ -75,7 +75,7 @@ def test_private_properties_are_allowed() -> None:
 def test_an_async_on_method_that_is_no_hook_is_refused() -> None:
     async def on_message(self: Any) -> None: ...
 
-    with pytest.raises(TypeError, match=r"on_message is no hook.*on_start, on_stop, on_terminated"):
+    with pytest.raises(TypeError, match=r"on_message is not a hook.*on_start, on_stop, on_terminated"):
         body(on_message=on_message)
 
 
@@ -83,7 +83,7 @@ def test_an_async_generator_called_on_something_is_refused_too() -> None:
     async def on_items(self: Any) -> AsyncGenerator[int, None]:
         yield 1
 
-    with pytest.raises(TypeError, match="on_items is no hook"):
+    with pytest.raises(TypeError, match="on_items is not a hook"):
         body(on_items=on_items)
 
 

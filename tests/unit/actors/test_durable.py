@@ -1,4 +1,4 @@
-"""What a durable class says of its state is checked where it is written."""
+"""A durable actor class is validated when it is defined."""
 
 from __future__ import annotations
 
@@ -39,15 +39,15 @@ class Empty:
 
 
 class Keyed(DurableActor[T], Generic[K, T]):
-    """Its second parameter is the state."""
+    """A generic actor whose second type parameter is the state type."""
 
 
 class Of(Keyed[str, Empty]):
-    """A subclass that says what the state is."""
+    """A subclass that binds the state type."""
 
 
 class Below(Of):
-    """A subclass that says nothing new."""
+    """A subclass that inherits the state type."""
 
 
 @pytest.mark.parametrize("cls", [Of, Below])

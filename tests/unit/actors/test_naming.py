@@ -1,4 +1,4 @@
-"""Names of classes: what other processes call them, and classes that travel themselves."""
+"""Wire names of classes, and classes that are sent by value."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
 # pyright: reportUnknownLambdaType=false, reportUnknownParameterType=false, reportAttributeAccessIssue=false
@@ -109,7 +109,7 @@ def test_a_script_goes_by_the_name_that_others_import_it_by(tree: Path) -> None:
 def test_a_script_inside_a_package_goes_by_its_full_name_if_that_can_be_imported(tree: Path) -> None:
     assert run("pkg/mod.py", cwd=tree) == "mod:Counter.Part False True x"
     assert run("pkg/mod.py", cwd=tree, path=f":{tree}") == "pkg.mod:Counter.Part False True x"
-    # Finding that out runs no package's code: pkg.sub would raise.
+    # Resolving the name imports no package: pkg.sub would raise.
     assert run("pkg/sub/leaf.py", cwd=tree, path=f":{tree}") == "pkg.sub.leaf:Counter.Part False True x"
 
 
@@ -167,7 +167,7 @@ def test_the_name_of_a_main_module(
     counter = type("Counter", (), {"__module__": "__main__"})
     main.Counter = counter  # type: ignore[attr-defined]
     assert travels_by_value(counter) == (name is None)
-    stranger = type("Counter", (), {"__module__": "__main__"})  # as it comes with the code of a notebook elsewhere
+    stranger = type("Counter", (), {"__module__": "__main__"})  # like a class received from a notebook
     assert travels_by_value(stranger)
     if name is not None:
         assert wire_name(counter) == f"{name}:Counter"

@@ -1,6 +1,6 @@
-"""Actor classes may name types that do not exist while the program runs, also where Python evaluates annotations.
+"""Actor classes may use annotations that cannot be resolved at run time.
 
-Python 3.14 does so when a function's parameters are read. Its rule is given to the Python of the test here.
+Python 3.14 evaluates annotations in `inspect.signature`. These tests emulate that on older versions.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Format(Enum):
 
 
 def evaluating(function: Callable[..., Any], *, annotation_format: Format = Format.VALUE) -> inspect.Signature:
-    """Do what `inspect.signature` does from 3.14 on."""
+    """Emulate `inspect.signature` of Python 3.14."""
     found = as_it_was(function)
     if annotation_format is Format.VALUE:
         known: dict[str, Any] = getattr(function, "__globals__", {})

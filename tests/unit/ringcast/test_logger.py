@@ -1,4 +1,4 @@
-"""Loggers are there before structlog is, and say what structlog's would."""
+"""Lazy loggers can be created before structlog is imported, and log the same output."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MADE = "from ringcast import Node; import sys; node = Node(discovery=[], tls=Fal
 
 
 def said(program: str, level: str = "info") -> tuple[str, str]:
-    """Return what a program says on its output, and in its log."""
+    """Run a program; return its output and its log."""
     done = subprocess.run(
         [sys.executable, "-c", program],
         capture_output=True,

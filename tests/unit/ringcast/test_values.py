@@ -1,4 +1,4 @@
-"""Our `dataclass` makes what the standard one makes."""
+"""`ringcast.values.dataclass` behaves like the standard decorator."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Decorator = Callable[[type], Any]
 
 
 def both(define: Callable[[Decorator], Any]) -> tuple[Any, Any]:
-    """Return a class made by ours, and by the standard decorator."""
+    """Define a class twice: with ringcast's decorator and with the standard one."""
     ours: Any = dataclass(frozen=True, slots=True)
     theirs: Any = dataclasses.dataclass(frozen=True, slots=True)
     return define(ours), define(theirs)

@@ -1,4 +1,4 @@
-"""Bytes that claim much, or become much, or make much work: what is built of them is bounded."""
+"""Decoding takes bounded memory and time, even for false lengths, expanding values and colliding keys."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
 # pyright: reportUnknownLambdaType=false
@@ -47,8 +47,8 @@ def many(count: int, unit: bytes) -> bytes:
     return b"\xdd" + count.to_bytes(4, "big") + unit * count
 
 
-def taken(build: Any) -> int:
-    """Return the most memory that was taken while something was built or refused; what others take only adds."""
+def peak_memory(build: Any) -> int:
+    """Return the peak memory of a call to `build`, whether it succeeds or not. Other allocations only add to it."""
     peaks: list[int] = []
     for _ in range(2):
         gc.collect()
@@ -98,17 +98,17 @@ CLAIMS = {
 def test_a_claim_allocates_nothing(claim: str, bounds: Bounds) -> None:
     codec = make_codec(bounds)
     data = CLAIMS[claim]
-    refused(codec, data, ".")  # what is imported and cached once is there now
+    refused(codec, data, ".")  # warm up imports and caches
 
     def build() -> None:
         refused(codec, data, ".")
 
-    assert taken(build) < 2 * DECODER + 65536 + 12 * len(data)
+    assert peak_memory(build) < 2 * DECODER + 65536 + 12 * len(data)
 
 
 def test_small_claims_take_little_too() -> None:
     codec = make_codec()
-    assert taken(lambda: refused(codec, b"\xdc\x03\xff" * (SMALL // 3), ".")) < 4 << 20
+    assert peak_memory(lambda: refused(codec, b"\xdc\x03\xff" * (SMALL // 3), ".")) < 4 << 20
 
 
 WORST = {
@@ -137,7 +137,7 @@ WORST = {
 def test_what_is_built_is_bounded_by_a_factor(what: str) -> None:
     codec, data = make_codec(), WORST[what]
     codec.unpack(data)
-    peak = taken(lambda: codec.unpack(data))
+    peak = peak_memory(lambda: codec.unpack(data))
     assert peak < EXPANSION * len(data) + 65536
     assert peak < weigh(data, 1 << 40) + len(data) + 65536
 
@@ -152,7 +152,7 @@ def test_extensions_in_extensions_do_not_copy_a_message_over_and_over() -> None:
     def build() -> None:
         refused(codec, data, "nested too deeply")
 
-    assert taken(build) < 12 * len(inner)
+    assert peak_memory(build) < 12 * len(inner)
     for _ in range(4):
         inner = packb(msgpack.ExtType(Code.TUPLE, b"\x91" + inner))
     assert codec.unpack(inner)[0][0][0][0][-1] == 199_999
@@ -214,7 +214,7 @@ def test_a_clients_message_may_become_so_much(what: str) -> None:
     def build() -> None:
         refused(make_codec(small), data, "client_decoded_bytes")
 
-    assert taken(build) < 3 * len(data) + 65536
+    assert peak_memory(build) < 3 * len(data) + 65536
     enough = Bounds(decoded_bytes=weigh(data, 1 << 40))
     assert make_codec(enough).unpack(data) is not None
 
@@ -243,14 +243,14 @@ def test_random_values_weigh_at_least_what_they_take() -> None:
     ]
     for value in values:
         data = codec.pack(value)
-        assert taken(lambda data=data: codec.unpack(data)) < weigh(data, 1 << 40) + len(data)
+        assert peak_memory(lambda data=data: codec.unpack(data)) < weigh(data, 1 << 40) + len(data)
 
 
 # ---- work ------------------------------------------------------------------------------------------
 
 
-def meeting(count: int) -> list[int]:
-    """Return integers of one hash."""
+def colliding(count: int) -> list[int]:
+    """Return integers with the same hash."""
     return [n * sys.hash_info.modulus for n in range(count)]
 
 
@@ -262,10 +262,10 @@ def test_keys_that_a_client_can_choose_to_meet_are_few() -> None:
     value: Any
     for value in (dict.fromkeys(range(limit), 0), {str(n): 0 for n in range(5000)}, set(map(str, range(5000)))):
         assert client.unpack(pack(value)) == value
-    for value in (dict.fromkeys(meeting(limit + 1)), set(meeting(limit + 1)), frozenset(meeting(limit + 1))):
+    for value in (dict.fromkeys(colliding(limit + 1)), set(colliding(limit + 1)), frozenset(colliding(limit + 1))):
         refused(client, pack(value), "client_max_hashed")
         refused(client, pack([1, {"a": value}]), "client_max_hashed")
-    assert make_codec().unpack(pack(set(meeting(limit + 1)))) == set(meeting(limit + 1))
+    assert make_codec().unpack(pack(set(colliding(limit + 1)))) == set(colliding(limit + 1))
 
 
 def test_numbers_that_arithmetic_chokes_on_do_not_travel() -> None:
@@ -278,7 +278,7 @@ def test_numbers_that_arithmetic_chokes_on_do_not_travel() -> None:
         assert str(codec.unpack(codec.pack(decimal.Decimal(number)))) == number
     most = (1 << (INT_BYTES_MAX * 8 - 8)) - 1
     assert codec.unpack(codec.pack(most)) == most
-    refused(codec, ext(Code.BIG_INT, b"\1" * (INT_BYTES_MAX + 1)), "bytes came")
+    refused(codec, ext(Code.BIG_INT, b"\1" * (INT_BYTES_MAX + 1)), "bytes was received")
     with pytest.raises(CodecError, match="bits"):
         codec.pack([1 << (INT_BYTES_MAX * 8)])
 
@@ -296,7 +296,7 @@ class Record:
 
 
 class Guard(Actor):
-    """Makes this test's package one that has actors."""
+    """An actor, so that clients may send classes of this package."""
 
 
 def test_combinations_of_flags_cannot_fill_the_memory() -> None:
@@ -326,8 +326,8 @@ def test_a_name_from_a_peer_imports_nothing(monkeypatch: pytest.MonkeyPatch) -> 
     ):
         refused(codec, ext(Code.DATACLASS, [name, {}]), "not known here")
         assert find_class(name) is None
-    refused(codec, ext(Code.ZONE, "a.b/c"), "no time zone's key")
-    refused(codec, ext(Code.ZONE, "../etc/passwd"), "no time zone's key")
+    refused(codec, ext(Code.ZONE, "a.b/c"), "not a valid time zone key")
+    refused(codec, ext(Code.ZONE, "../etc/passwd"), "not a valid time zone key")
     assert set(sys.modules) - before == set()
 
 
@@ -378,7 +378,11 @@ def test_an_error_of_ours_can_always_be_printed() -> None:
     back = codec.unpack(ext(Code.EXCEPTION, ["ringcast.errors:CallError", [[b"what"], {}]]))
     assert "what" in str(back)
     for fields in ({"certainty": "sure"}, {"actor": 1}, {"place": b""}):
-        refused(codec, ext(Code.EXCEPTION, ["ringcast.errors:CallError", [["what"], fields]]), "none of its own")
+        refused(
+            codec,
+            ext(Code.EXCEPTION, ["ringcast.errors:CallError", [["what"], fields]]),
+            "CallError has fields of the wrong type",
+        )
 
 
 @pytest.mark.parametrize("descr", ["O", "T", "i4,i4", "(1000000000,)f8", "float64", [["a", "|O"]], {"names": []}, 5])

@@ -1,4 +1,4 @@
-"""The codec's own rules: types kept, buffers apart, refusals that name the place, hostile bytes."""
+"""The codec: type preservation, out-of-band buffers, error paths and malformed input."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
 # pyright: reportUnknownLambdaType=false, reportUnknownParameterType=false, reportAttributeAccessIssue=false
@@ -197,7 +197,7 @@ class MyStr(str):
 
 
 def same(left: Any, right: Any) -> bool:
-    """Say whether two values are equal, with their types, all the way down."""
+    """Return whether two values are equal and have the same types, recursively."""
     if type(left) is not type(right):
         return False
     if isinstance(left, list | tuple):
@@ -338,18 +338,18 @@ def test_a_field_that_the_sender_did_not_have_takes_its_default(codec: Codec) ->
     [
         (extension(Code.DATACLASS, [wire_name(Slotted), {}]), "'x'.*no default"),
         (extension(Code.DATACLASS, [wire_name(Slotted), {"x": 1, "w": 1}]), "no field 'w'"),
-        (extension(Code.DATACLASS, [wire_name(Color), {}]), "no dataclass"),
+        (extension(Code.DATACLASS, [wire_name(Color), {}]), "not a dataclass"),
         (extension(Code.DATACLASS, ["nowhere:Thing", {}]), "'nowhere:Thing'.*import its module"),
-        (extension(Code.ENUM, [wire_name(Item), "RED"]), "no Enum"),
-        (extension(Code.CLASS, wire_name(Color)), "came as an actor class, and is none"),
+        (extension(Code.ENUM, [wire_name(Item), "RED"]), "not an Enum"),
+        (extension(Code.CLASS, wire_name(Color)), "was sent as an actor class, but is not one"),
         (extension(Code.CLASS, b"no pickle"), "does not allow pickle"),
         (extension(Code.ENUM, [wire_name(Color), "GREEN"]), "malformed.*GREEN"),
-        (extension(Code.NAMEDTUPLE, [wire_name(Point), [[1], None]]), "no named tuple of 1"),
-        (extension(Code.NAMEDTUPLE, [wire_name(Item), [[1], None]]), "no named tuple"),
-        (extension(Code.MODEL, [wire_name(Item), {}]), "no pydantic model"),
+        (extension(Code.NAMEDTUPLE, [wire_name(Point), [[1], None]]), "not a named tuple of 1"),
+        (extension(Code.NAMEDTUPLE, [wire_name(Item), [[1], None]]), "not a named tuple"),
+        (extension(Code.MODEL, [wire_name(Item), {}]), "not a pydantic model"),
         (extension(Code.MODEL, [wire_name(Model), {"__dict__": {}}]), "'name'.*no default"),
-        (extension(Code.STRUCT, [wire_name(Item), {}]), "no msgspec Struct"),
-        (extension(Code.EXCEPTION, [wire_name(Item), [[], {}]]), "no exception"),
+        (extension(Code.STRUCT, [wire_name(Item), {}]), "not a msgspec Struct"),
+        (extension(Code.EXCEPTION, [wire_name(Item), [[], {}]]), "not an exception"),
         (extension(Code.ZONE, "Nowhere/Land"), "tzdata"),
         (extension(Code.NDARRAY, ["|O", [1], False, b"12345678"]), "Python objects"),
         (extension(Code.NDARRAY, ["<i8", [1000], False, b"1"]), "malformed"),
@@ -358,12 +358,12 @@ def test_a_field_that_the_sender_did_not_have_takes_its_default(codec: Codec) ->
         (extension(Code.BYTES_APART, 3), "buffer 3"),
         (extension(Code.SET, [[1]]), r"extension 2 \(set\).*unhashable"),
         (b"\xd4\x7f\x00", "127 .unknown"),
-        (b"", "no packed value"),
-        (b"\xc1", "no packed value"),
-        (b"\x01\x02", "no packed value"),
-        (b"\xa2\xff\xff", "no packed value"),
+        (b"", "not a packed value"),
+        (b"\xc1", "not a packed value"),
+        (b"\x01\x02", "not a packed value"),
+        (b"\xa2\xff\xff", "not a packed value"),
         (b"\x81\x90\x01", "unhashable"),
-        (b"\xdd\xff\xff\xff\xff", "no packed value"),
+        (b"\xdd\xff\xff\xff\xff", "not a packed value"),
     ],
 )
 def test_what_cannot_be_decoded_is_a_codec_error(codec: Codec, data: bytes, says: str) -> None:
@@ -844,7 +844,7 @@ def test_modules_are_imported_for_a_peer_only_where_it_may_pickle(
 
 
 def test_packers_do_not_keep_huge_buffers(codec: Codec, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(codec_module, "_KEPT", 1000)
+    monkeypatch.setattr(codec_module, "_PACKER_BUFFER_MAX", 1000)
     value = [bytes(2000), (bytes(2000),)]
     for _ in range(2):
         assert codec.unpack(codec.pack(value)) == value

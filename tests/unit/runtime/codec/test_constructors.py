@@ -1,4 +1,4 @@
-"""What clients send is made by its classes, or refused, wherever it is decoded; what members send is not made again."""
+"""Clients' records and exceptions pass through their constructors when decoded; members' do not."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Tagged:
 
 @dataclass
 class Cents:
-    """Made of euros: what it holds is no argument for its constructor."""
+    """Converts euros to cents, so its constructor is not idempotent."""
 
     amount: int
 
@@ -90,7 +90,7 @@ class Cents:
 
 @dataclass
 class Login:
-    """Made of a password, which a record does not hold."""
+    """Takes a password that is not stored as a field."""
 
     name: str
     password: InitVar[str]
@@ -166,7 +166,7 @@ class Pair(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Upload(pydantic.BaseModel):
-    """Holds what its input says in another form."""
+    """Has fields that decode their input."""
 
     parts: pydantic.Json[list[int]]
     data: pydantic.Base64Bytes | None = None
@@ -193,14 +193,14 @@ class Loose(msgspec.Struct):
 
 @dataclass
 class Spent(Exception):
-    """Hands nothing on: Python keeps what it was called with."""
+    """Does not call ``super().__init__``, so `args` holds the constructor's arguments."""
 
     cents: int
     whose: str = "ann"
 
 
 class Coded(Exception):
-    """Says itself how it is made."""
+    """Defines its own ``__reduce__``."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(f"{code}: {text}")
@@ -227,7 +227,7 @@ class Hall(Actor, expose=True):
         return value
 
     async def fields(self, value: Any) -> dict[str, Any]:
-        """Return what the handler sees, for the answer itself is put together at the client."""
+        """Return the fields as the handler sees them; a returned record would be rebuilt by the client."""
         names = ("is_paid", "price", "id", "is_admin", "digest", "note", "args", "__notes__")
         return {name: getattr(value, name) for name in names if hasattr(value, name)}
 
@@ -245,7 +245,7 @@ async def hall(out: Outside) -> AsyncIterator[Hall]:
 
 
 def changed(value: Any, /, **values: Any) -> Any:
-    """Return a record that its class would not make so."""
+    """Return a record with fields overwritten, bypassing its constructor."""
     for name, new in values.items():
         object.__setattr__(value, name, new)
     return value
@@ -346,7 +346,7 @@ async def test_exceptions_are_made_by_their_classes_too(hall: Hall) -> None:
     assert (await hall.fields(Coded(3, "late")))["args"] == ("3: late",)
     full = await hall.keep(MailboxFull("full", actor="Cart['ann']"))
     assert (str(full), full.actor) == ("full (maybe executed)", "Cart['ann']")
-    with pytest.raises(CodecError, match="none of its own"):
+    with pytest.raises(CodecError, match="CallError has fields of the wrong type"):
         await hall.keep(changed(MailboxFull("full"), certainty="none"))
     with pytest.raises(CodecError, match="makes something else of the arguments"):
         await hall.keep(changed(SoldOut(3), args=("4 seats are left",)))

@@ -1,4 +1,4 @@
-"""Exceptions over the wire: as themselves if that can be, else as a RemoteError, always as something."""
+"""A handler's exception always reaches the caller: as its own type if possible, otherwise as a `RemoteError`."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
 # pyright: reportUnknownLambdaType=false, reportUnknownParameterType=false, reportAttributeAccessIssue=false
@@ -181,7 +181,7 @@ def test_a_validation_error_of_pydantic_arrives_as_itself(codec: Codec) -> None:
 
 
 def test_no_other_method_of_a_class_makes_an_exception() -> None:
-    with pytest.raises(CodecError, match="something else"):
+    with pytest.raises(CodecError, match="expected its arguments and attributes"):
         put_together_error(pydantic.ValidationError, [[], {}, "mro"])
 
 

@@ -1,0 +1,51 @@
+"""`ClassResolver`: which classes a peer may name in a message, and how they are found."""
+
+from __future__ import annotations
+
+from ringcast.errors import CodecError
+
+from ...actors.actor import imported_types
+from ...actors.naming import find_class, import_class
+
+
+class ClassResolver:
+    """Resolves and caches the class names in received values."""
+
+    def __init__(self, *, may_import: bool, own_only: bool) -> None:
+        """Create a resolver.
+
+        Args:
+            may_import: Whether a name may cause an import. Only for peers that are trusted to run code here.
+            own_only: Whether to allow only the application's classes and standard exceptions; see `Bounds`.
+        """
+        self._may_import = may_import
+        self._own_only = own_only
+        self._classes: dict[str, type] = {}
+
+    def resolve(self, name: str) -> type:
+        """Return the class with this wire name; raise `CodecError` if it is unknown or not allowed."""
+        found = self._classes.get(name)
+        if found is None:
+            found = import_class(name) if self._may_import else find_class(name)
+            if found is None:
+                raise CodecError(
+                    f"a value of class {name!r} was received, but is not known here: import its module on this node "
+                    "too (and install it, if need be)"
+                )
+            if self._own_only and not _is_own(found):
+                raise CodecError(
+                    f"a value of class {name!r} came from a client: it may send records and exceptions of the packages "
+                    "whose actors run here, and Python's own exceptions"
+                )
+            self._classes[name] = found
+        return found
+
+
+def _is_own(cls: type) -> bool:
+    """Return whether `cls` is a built-in or ringcast exception, or is from a package that defines actors."""
+    package = cls.__module__.partition(".")[0]
+    if package == "builtins":
+        return issubclass(cls, Exception)
+    return cls.__module__ == "ringcast.errors" or any(
+        package == actor.cls.__module__.partition(".")[0] for actor in imported_types()
+    )
