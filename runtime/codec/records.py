@@ -135,7 +135,7 @@ def _enum(cls: type[Any], content: Any) -> object:
         raise CodecError(f"{cls!r} is not an Enum here")
     known = cls._value2member_map_
     if issubclass(cls, enum.Flag) and len(known) > COMBINATIONS_MAX and content not in known:
-        # Python caches every combination permanently, valid or not.
+        # Python caches combinations permanently; newer versions cache even those with unknown bits.
         raise CodecError(f"more than {COMBINATIONS_MAX} combinations of {wire_name(cls)} have come")
     return cls[content] if isinstance(content, str) else cls(content)
 

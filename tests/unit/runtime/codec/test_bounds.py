@@ -286,8 +286,8 @@ def test_numbers_that_arithmetic_chokes_on_do_not_travel() -> None:
 # ---- classes and modules ---------------------------------------------------------------------------
 
 
-class Flags(enum.Flag, boundary=enum.KEEP):
-    A = 1
+# Enough members to exceed COMBINATIONS_MAX: Python 3.11.2 caches only combinations of known members.
+Flags = enum.Flag("Flags", "A B C D E F G H I J K L M N", boundary=enum.KEEP)
 
 
 @dataclass

@@ -197,7 +197,7 @@ def test_the_remote_traceback_is_attached(codec: Codec) -> None:
         back: Any = over_the_wire(caught, codec)
     assert back.__notes__[0] == "my note"
     assert back.__notes__[1] == back.remote_traceback
-    for text in ("node-7", "the cause", "test_codec_failures.py", "direct cause"):
+    for text in ("node-7", "the cause", "test_exceptions.py", "direct cause"):
         assert text in back.remote_traceback
     assert back.remote_traceback in "".join(traceback.format_exception(back))
     again: Any = over_the_wire(raised(back), codec)
