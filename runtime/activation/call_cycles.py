@@ -30,7 +30,7 @@ def enter(cell: Cell, envelope: Envelope) -> bool:
         cell.run_beside(envelope)
     elif message.options.reentrant:  # it cannot wait in the mailbox, behind the turn that waits for it
         if sink is not None:
-            sink.fail(number, cell.host.vigil.refusal(cell.name, message.name))
+            sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))
     elif sink is not None:
         way = " -> ".join([*(display(name, key) for name, key, _, _ in chain), cell.name])
         what = (

@@ -84,7 +84,6 @@ class Cell(Mailbox):
         "failures",
         "fault",
         "last_used",
-        "life",
         "not_before",
         "number",
         "pause",
@@ -92,6 +91,7 @@ class Cell(Mailbox):
         "retiring",
         "side",
         "since",
+        "spawn_state",
         "tenure",
         "timers",
         "turn",
@@ -117,7 +117,7 @@ class Cell(Mailbox):
         self.remembered: dict[tuple[str, str], Remembered] | None = None
         self.children: Children | None = None
         """What it supervises."""
-        self.life: SpawnState | None = None
+        self.spawn_state: SpawnState | None = None
         self.retiring: str | None = None
         self.fault: BaseException | None = None
         self.failures = 0
@@ -128,7 +128,7 @@ class Cell(Mailbox):
         self.backlog: QueueDelay | None = None
         """What is seen of a queue whose messages wait for long; see `shed`."""
         self.tenure = NOWHERE
-        """Where its activation is counted: a partition, or `UNCOUNTED`; see `tenancy`."""
+        """Where its activation is counted: a partition, or `UNCOUNTED`; see `ownership`."""
 
     # ---- turns -------------------------------------------------------------------------------
 
@@ -249,9 +249,9 @@ class Cell(Mailbox):
         """Return whether the actor can be made at once, as one that has no state and no `on_start`."""
         return (
             self.kind.begins_plainly
-            and self.life is None
+            and self.spawn_state is None
             and not self.not_before
-            and (self.tenure != NOWHERE or self.host.tenancy.enter(self))
+            and (self.tenure != NOWHERE or self.host.ownership.enter(self))
         )
 
     def _over(self, runner: Runner) -> None:
@@ -268,7 +268,7 @@ class Cell(Mailbox):
 
     def start(self) -> None:
         """See that the mailbox is drained, from the loop's next tick on, or as soon as turns may begin here."""
-        if self.retiring is None and self.fault is None and not self.host.tenancy.admits(self):
+        if self.retiring is None and self.fault is None and not self.host.ownership.admits(self):
             return
         self.task = self.host.runners.start(self._drain).task
 
@@ -297,7 +297,7 @@ class Cell(Mailbox):
             self.task = asyncio.current_task()
             await self.host.retire(self)
             return
-        goes_on = self.life is not None and self.actor is None and self.kind.cells.get(self.key) is self
+        goes_on = self.spawn_state is not None and self.actor is None and self.kind.cells.get(self.key) is self
         if self.queue or goes_on:  # a failure left something, or this runner's context is spent
             self.start()
             return
@@ -314,7 +314,7 @@ class Cell(Mailbox):
             await self._rest(wait)
         if self.retiring is not None:
             return True
-        if not self.host.tenancy.admits(self):
+        if not self.host.ownership.admits(self):
             return False
         try:
             if not await self._prepare():
@@ -390,10 +390,10 @@ class Cell(Mailbox):
         actor = cls.__new__(cls)
         actor.context = Context(self)
         self._furnish(actor)
-        if self.life is None:
+        if self.spawn_state is None:
             actor.__init__()  # type: ignore[misc]
         else:
-            actor.__init__(*self.life.args, **self.life.kwargs)  # type: ignore[misc]
+            actor.__init__(*self.spawn_state.args, **self.spawn_state.kwargs)  # type: ignore[misc]
         self.actor = actor
 
     async def _turns(self) -> None:
@@ -650,9 +650,9 @@ class Cell(Mailbox):
     @property
     def is_going(self) -> bool:
         """Whether it is to end for good; a spawned actor may come back from other ends."""
-        if self.life is None:
+        if self.spawn_state is None:
             return self.retiring not in (None, "failed")
-        return self.retiring is not None and (self.life.is_over or self.retiring not in PASSING)
+        return self.retiring is not None and (self.spawn_state.is_over or self.retiring not in PASSING)
 
     def revive_at(self, when: float) -> None:
         """Make the actor again at a monotonic time without waiting for a message: it has a life of its own."""

@@ -32,10 +32,10 @@ class ActivationContext:
     @property
     def key(self) -> Any:
         """The actor's key; the name of a spawned one."""
-        life = self._cell.life
-        if life is None:
+        spawn_state = self._cell.spawn_state
+        if spawn_state is None:
             return self._cell.key
-        return self._cell.key[1].removeprefix(f"{spawned_path(life.parent)}/")
+        return self._cell.key[1].removeprefix(f"{spawned_path(spawn_state.parent)}/")
 
     @property
     def epoch(self) -> int:
@@ -50,8 +50,8 @@ class ActivationContext:
     @property
     def parent(self) -> Any:
         """The ref of the actor that spawned this one."""
-        life = self._cell.life
-        return None if life is None else life.parent
+        spawn_state = self._cell.spawn_state
+        return None if spawn_state is None else spawn_state.parent
 
     @property
     def children(self) -> dict[str, Any]:
@@ -90,7 +90,7 @@ class ActivationContext:
         cell = self._cell
         if ref == cell.me:
             cell.retire("ended")
-        elif cell.life is not None and is_ref(ref) and cell.key[1].startswith(f"{spawned_path(ref)}/"):
+        elif cell.spawn_state is not None and is_ref(ref) and cell.key[1].startswith(f"{spawned_path(ref)}/"):
             cell.host.background(cell.host.lifecycle.stop(ref))  # it waits for this very turn, as all above do
         else:
             await cell.host.lifecycle.stop(ref, by=cell)
@@ -133,7 +133,7 @@ class ActivationContext:
             Unreachable: If its activation is over, or the node has lost its lease.
         """
         check_run(self._cell)
-        await self._cell.host.vigil.permit()
+        await self._cell.host.lease_watch.permit()
         check_run(self._cell)
 
 

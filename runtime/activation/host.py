@@ -72,8 +72,8 @@ class Host:
         self.codec = codec
         self.dead = dead
         self.gate: Gate
-        self.tenancy: Ownership
-        self.vigil = router.vigil
+        self.ownership: Ownership
+        self.lease_watch = router.lease_watch
         self.lifecycle: Lifecycle
         self.durable_cell: Callable[[Host, Kind, Any], Cell]
         """Creates the cell of a durable actor."""
@@ -113,7 +113,7 @@ class Host:
 
     def ref_to(self, cell: Cell) -> ActorRef:
         """Return the ref of an activation of this node."""
-        return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.life is None else self.node_id)
+        return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.spawn_state is None else self.node_id)
 
     def view_installed(self) -> None:
         """Wake the callers of `wait_for_view`."""
@@ -125,10 +125,10 @@ class Host:
         tasks = tasks_by_cell(self)
         slow: list[Cell] = []
         for kind in list(self.kinds.by_name.values()):
-            if not kind.cells or self.tenancy.stays(kind):
+            if not kind.cells or self.ownership.stays(kind):
                 continue
             for cell in list(kind.cells.values()):
-                if cell.life is None and cell.retiring is None and not self.tenancy.belongs_here(cell):
+                if cell.spawn_state is None and cell.retiring is None and not self.ownership.belongs_here(cell):
                     self._retire_now(cell, "moved", tasks)
                     if cell.retiring is not None and kind.cells.get(cell.key) is cell:
                         slow.append(cell)
@@ -140,7 +140,7 @@ class Host:
         """Let spawned actors go on elsewhere: this node's credential has ended, and soon nobody reaches them here."""
         tasks = tasks_by_cell(self)
         for cell in list(self.cells()):
-            goes_on = cell.life is not None and cell.life.outlives_its_node and not cell.is_going
+            goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.is_going
             if goes_on and not self.lifecycle.stops_with_its_parent(cell):
                 self._retire_now(cell, "leaving", tasks)
 
@@ -315,7 +315,7 @@ class Host:
 
     def started(self, cell: Cell) -> None:
         """Note that an actor has been made; a supervisor is up once its children are."""
-        if cell.life is not None and not cell.kind.supervises:
+        if cell.spawn_state is not None and not cell.kind.supervises:
             self.lifecycle.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:
@@ -361,7 +361,7 @@ class Host:
         if now - cell.not_before > options.within:
             cell.failures = 0
         cell.failures += 1
-        if cell.life is None:
+        if cell.spawn_state is None:
             cell.not_before = now + options.backoff.delay(cell.failures, self.rng)
             if cell.retiring is None and self.kinds.owner_or_none(cell.kind, cell.key) != self.node_id:
                 cell.retire("moved")  # the view changed while its failure was on the way
@@ -377,7 +377,7 @@ class Host:
         if (
             cell.task is None
             and not cell.side
-            and cell.life is None
+            and cell.spawn_state is None
             and not cell.children
             and (cell.actor is None or type(cell.actor).on_stop is Actor.on_stop)
             and cell not in tasks
@@ -392,7 +392,7 @@ class Host:
         """End an activation whose turns are over (called by the cell itself)."""
         await self._wind_up(cell, cell.retiring or "stopped")
         reason = cell.retiring or "stopped"  # a stop for good may have come meanwhile
-        if cell.life is None or cell.is_going or cell.life.is_over:
+        if cell.spawn_state is None or cell.is_going or cell.spawn_state.is_over:
             await self._release(cell, reason)
             return
         cell.retiring = None
@@ -424,7 +424,7 @@ class Host:
         if cell.retiring == FENCED:
             return  # it was removed at once
         self._remove(cell, reason)
-        if cell.life is not None:
+        if cell.spawn_state is not None:
             self.lifecycle.released(cell, reason)
 
     def _remove(self, cell: Cell, reason: str) -> None:
@@ -433,18 +433,18 @@ class Host:
         if cells.get(cell.key) is cell:
             del cells[cell.key]
         cell.settle()
-        if cell.life is not None and reason in ("leaving", FENCED) and cell.life.outlives_its_node:
+        if cell.spawn_state is not None and reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node:
             for envelope in cell.take_rest():
                 if not self.lifecycle.is_notice(envelope):
                     self.lifecycle.seek(cell, envelope)
-        elif cell.life is not None:
+        elif cell.spawn_state is not None:
             cell.refuse_rest(lambda envelope: stopped(cell, envelope))
         else:
             for envelope in cell.take_rest():
                 if not self.lifecycle.is_notice(envelope):
                     self.redeliver(cell.kind, cell.key, envelope)
         self.lifecycle.removed(cell, reason)
-        self.tenancy.leave(cell)
+        self.ownership.leave(cell)
         self.note_retired()
 
     def redeliver(self, kind: Kind, key: Any, envelope: Envelope) -> None:
@@ -498,14 +498,14 @@ class Host:
                     sink.fail(envelope[4], self.lost(cell, envelope, why))
             cell.cancel_timers()
             self._remove(cell, FENCED)
-            if cell.life is not None:
+            if cell.spawn_state is not None:
                 self.lifecycle.released(cell, FENCED)
             if cell.task is not None or cell.side:
                 if not was_going:  # else it is about to end
                     cell.cancel_turns()
             elif cell in tasks or (cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop):
                 self.background(self.retire(cell))
-        self.tenancy.fenced()
+        self.ownership.fenced()
 
     async def drain(self, seconds: float) -> None:
         """Wait until all activations are gone, then cancel what still runs."""
@@ -540,11 +540,11 @@ class Host:
         going = [cell for cell in self.cells() if not cell.is_going]
         if not going:
             return False
-        has_heirs, tasks, is_awaited = self.lifecycle.has_heirs(), None, False
+        has_successors, tasks, is_awaited = self.lifecycle.has_successors(), None, False
         for cell in going:
             if self.lifecycle.stops_with_its_parent(cell):
                 continue
-            if cell.queue and not has_heirs:
+            if cell.queue and not has_successors:
                 if cell.pause is None:
                     is_awaited = True
                     continue
@@ -582,7 +582,7 @@ class Host:
                 tasks = tasks_by_cell(self)
                 for count, cell in enumerate(list(kind.cells.values())):
                     has_rested = cell.last_used + idle_after < monotonic()
-                    if has_rested and cell.is_idle and cell.life is None and cell.retiring is None:
+                    if has_rested and cell.is_idle and cell.spawn_state is None and cell.retiring is None:
                         self._retire_now(cell, "idle", tasks)
                     if count % IDLE_CHUNK == IDLE_CHUNK - 1:
                         await asyncio.sleep(0)
@@ -600,7 +600,7 @@ class Host:
             "activations": self.activations,
             "restarts": self.restarts,
             "streams_open": len(self.outflows),
-            **self.tenancy.stats(),
+            **self.ownership.stats(),
         }
 
     def end(self, why: str) -> None:

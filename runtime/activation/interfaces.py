@@ -24,7 +24,7 @@ class Router(Protocol):
     ask_timeout: float
     stopped: str | None
     """The reason why the node takes no calls; None while it runs."""
-    vigil: LeaseWatch
+    lease_watch: LeaseWatch
 
     def trace_of(self, turn: Turn) -> str:
         """Return the name of a turn's chain of calls, for logs."""
@@ -146,6 +146,6 @@ class Lifecycle(Protocol):
         """Fail the pending spawns that cannot complete because this node is leaving."""
         ...
 
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""
         ...

@@ -217,10 +217,10 @@ class LeaseWatch:
 class _Pause:
     """Somebody who waits for the lease."""
 
-    def __init__(self, vigil: LeaseWatch) -> None:
+    def __init__(self, lease_watch: LeaseWatch) -> None:
         """Begin to wait."""
-        self.over: asyncio.Future[None] = vigil.loop.create_future()
-        self._vigil = vigil
+        self.over: asyncio.Future[None] = lease_watch.loop.create_future()
+        self._lease_watch = lease_watch
 
     def go_on(self) -> None:
         """The lease is back."""
@@ -230,4 +230,4 @@ class _Pause:
     def give_up(self) -> None:
         """It is not."""
         if not self.over.done():
-            self.over.set_exception(self._vigil.suppressed(NOT_SENT))
+            self.over.set_exception(self._lease_watch.suppressed(NOT_SENT))

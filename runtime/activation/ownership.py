@@ -57,7 +57,7 @@ PASSING = frozenset({"ended", "failed", "restarting"})
 class Ownership:
     """What may run on one node."""
 
-    def __init__(self, node_id: str, kinds: Kinds, gate: Gate, vigil: LeaseWatch) -> None:
+    def __init__(self, node_id: str, kinds: Kinds, gate: Gate, lease_watch: LeaseWatch) -> None:
         """Own nothing; the node sets `host`, `shares` and `emptied` before the first message.
 
         Args:
@@ -74,7 +74,7 @@ class Ownership:
         self._node_id = node_id
         self._kinds = kinds
         self._gate = gate
-        self._vigil = vigil
+        self._lease_watch = lease_watch
         self._aside: dict[Cell, None] = {}
         self._left: list[tuple[Share, int]] = []
         self._ended: list[Share] = []
@@ -87,11 +87,11 @@ class Ownership:
     def admits(self, cell: Cell) -> bool:
         """Return whether turns of an activation may begin now; if not, it is set aside until they may."""
         if monotonic() >= self._gate.until_monotonic:
-            if not self._vigil.hold(self):
+            if not self._lease_watch.hold(self):
                 self._refuse(cell)
-                if cell.life is None:
+                if cell.spawn_state is None:
                     return False
-        elif cell.life is not None or cell.tenure != NOWHERE or self.enter(cell):
+        elif cell.spawn_state is not None or cell.tenure != NOWHERE or self.enter(cell):
             return True
         self._aside[cell] = None
         return False
@@ -144,14 +144,14 @@ class Ownership:
             share = cell.kind.share
             assert share is not None, "it was counted there"
             if not self._left and not self._ended:
-                self._vigil.loop.call_soon(self._count_out)
+                self._lease_watch.loop.call_soon(self._count_out)
             self._left.append((share, partition))
 
     def _count_out(self) -> None:
-        if self._vigil.is_waiting and self._vigil.hold(self):
+        if self._lease_watch.is_waiting and self._lease_watch.hold(self):
             return  # what they have said may wait in a link
         if self.unsaid:
-            self._vigil.loop.call_later(SAID_SOON, self._count_out)
+            self._lease_watch.loop.call_later(SAID_SOON, self._count_out)
             return
         left, self._left = self._left, []
         ended, self._ended = self._ended, []
@@ -200,7 +200,7 @@ class Ownership:
                 share.running[partition] += 1
         kind.is_pledged = False
         if not self._left and not self._ended:
-            self._vigil.loop.call_soon(self._count_out)
+            self._lease_watch.loop.call_soon(self._count_out)
         self._ended.append(share)
 
     def fenced(self) -> None:
@@ -224,25 +224,29 @@ class Ownership:
         """Begin what may begin now: partitions have opened, or the lease is back."""
         aside, self._aside = self._aside, {}
         for cell in aside:
-            if cell.task is None and (cell.queue or cell.life is not None) and cell.kind.cells.get(cell.key) is cell:
+            if (
+                cell.task is None
+                and (cell.queue or cell.spawn_state is not None)
+                and cell.kind.cells.get(cell.key) is cell
+            ):
                 cell.start()
 
     def go_on(self) -> None:
         """The lease is back."""
         if self._left or self._ended:
-            self._vigil.loop.call_soon(self._count_out)  # once the links have written
+            self._lease_watch.loop.call_soon(self._count_out)  # once the links have written
         self.wake()
 
     def give_up(self) -> None:
         """It is not: answer what waits in the mailboxes."""
         if self._left or self._ended:
-            self._vigil.loop.call_soon(self._count_out)
+            self._lease_watch.loop.call_soon(self._count_out)
         for cell in self.host.cells():
             if cell.queue or cell.parked:
                 self._refuse(cell)
 
     def _refuse(self, cell: Cell) -> None:
-        cell.refuse_rest(lambda envelope: self._vigil.refusal(cell.name, envelope[0].name))
+        cell.refuse_rest(lambda envelope: self._lease_watch.refusal(cell.name, envelope[0].name))
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
@@ -252,7 +256,7 @@ class Ownership:
             "partitions_opening": sum(share.opening.bit_count() for share in shares),
             "partitions_draining": sum(share.draining.bit_count() for share in shares),
             "effects_suppressed": self._gate.suppressed,
-            "lease_left_s": round(min(self._vigil.lease_left, 1e6), 3),
+            "lease_left_s": round(min(self._lease_watch.lease_left, 1e6), 3),
         }
 
 

@@ -116,9 +116,9 @@ class Client:
         self._kinds = _Kinds(me, router)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = Host(me, router, self._kinds, codec, self.dead_letters)
-        arrivals = Incoming(me, host, router)
+        incoming = Incoming(me, host, router)
         router.host = router.routes.host = host
-        router.routes.arrivals = arrivals
+        router.routes.incoming = incoming
         limits = PeerLimits(
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,

@@ -61,7 +61,7 @@ class ClientLink(Link):
             f"client {client.name}",
             gateway.trust.node_id,
             gateway.router,
-            gateway.arrivals,
+            gateway.incoming,
             gateway.codec,
             lambda link: None,
             kinds.learn,
@@ -393,7 +393,7 @@ class ClientLink(Link):
 
     def _send_on(self, call: Relayed, route: Route, head: list[Any]) -> None:
         if route.link is None:
-            self.arrivals.for_client(None, head)
+            self.incoming.for_client(None, head)
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
         call.parcel = parcel = Parcel(PASSING, call.number, frame, buffers, call.receipt)

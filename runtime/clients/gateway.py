@@ -65,7 +65,7 @@ class Gateway:
         codec: Codec,
         router: Router,
         host: Host,
-        arrivals: Incoming,
+        incoming: Incoming,
         guard: Guard,
         seals: Seals,
     ) -> None:
@@ -75,7 +75,7 @@ class Gateway:
         self.codec = codec
         self.router = router
         self.host = host
-        self.arrivals = arrivals
+        self.incoming = incoming
         self.guard = guard
         self.seals = seals
         self.links: set[ClientLink] = set()

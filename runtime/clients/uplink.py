@@ -70,7 +70,7 @@ class GatewayLink(Link):
             GATEWAY,
             router.node_id,
             router,
-            router.routes.arrivals,
+            router.routes.incoming,
             router.host.codec,
             lambda link: uplink.connect(),
             kinds.learn,
@@ -133,13 +133,13 @@ class GatewayLink(Link):
                 if call is None:
                     return
                 if type(call) is Call:
-                    self.arrivals.streamed(self, call)
+                    self.incoming.streamed(self, call)
                 elif (reader := call.reader()) is not None and (item := self._opened(call, sealed)) is not None:
                     reader.feed(item[0])
             case [wire.END, number]:
                 call = calls.pop(number, None)
                 if call is not None and type(call) is Call:
-                    self.arrivals.streamed(self, call)
+                    self.incoming.streamed(self, call)
                 elif call is not None and (reader := call.reader()) is not None:
                     reader.end()
             case [wire.GRANT, class_name, key, node, int() as count]:

@@ -81,17 +81,17 @@ class DurableCell(Cell):
 
     __slots__ = (
         "_claimed",
-        "_durability",
         "_form",
         "_is_spent",
         "_is_stored",
+        "_node_store",
         "_operation",
         "_row",
         "_saved",
         "_since_kept",
         "_ver",
-        "alarms",
         "is_saving",
+        "reminders",
         "transaction",
     )
 
@@ -100,10 +100,10 @@ class DurableCell(Cell):
         super().__init__(host, kind, key)
         self.transaction: Transaction | None = None
         self.is_saving = False
-        self._durability = store
-        self.alarms = Reminders(self)
-        self._row = self._durability.row_of(kind.actor, key)
-        self._form = self._durability.form_of(kind.actor)
+        self._node_store = store
+        self.reminders = Reminders(self)
+        self._row = self._node_store.row_of(kind.actor, key)
+        self._form = self._node_store.form_of(kind.actor)
         self._claimed: Claimed | None = None
         self._is_spent = False
         """Whether the row may be another's by now, or hold what this activation does not know."""
@@ -119,9 +119,9 @@ class DurableCell(Cell):
 
     async def _prepare(self) -> bool:
         """Claim the row; False if there is nothing to begin with now."""
-        self.alarms.forget_ticks()
+        self.reminders.forget_ticks()
         self._is_spent = False
-        if self.host.is_leaving and self.life is None and not self.queue:
+        if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder has woken it, and that waits in the store for the next owner
             return False
         try:
@@ -147,7 +147,7 @@ class DurableCell(Cell):
         while self.retiring is None:
             view = self.host.kinds.view
             assert view is not None, "messages come with the first view"
-            claimed = await self._durability.claim(self._row, view.lineage, view.number)
+            claimed = await self._node_store.claim(self._row, view.lineage, view.number)
             if claimed is not None:
                 return claimed
             if monotonic() > end:
@@ -177,12 +177,12 @@ class DurableCell(Cell):
         durable = cast("DurableActor[Any]", actor)
         self._is_stored = claimed.payload is not None
         if claimed.payload is None:
-            durable.state, self.alarms.known = durable.initial_state(), {}
+            durable.state, self.reminders.known = durable.initial_state(), {}
         else:
-            durable.state, self.alarms.known = self._unpacked(claimed.payload, claimed.schema, durable)
+            durable.state, self.reminders.known = self._unpacked(claimed.payload, claimed.schema, durable)
         # A state of an older form is not written before it changes; until then it is undone to this.
         self._saved = self._packed(durable)
-        self.alarms.arm()
+        self.reminders.arm()
 
     async def _run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
@@ -247,7 +247,7 @@ class DurableCell(Cell):
         Returns:
             As `run_now`; `NOT_NOW` if its state is to be saved by a task.
         """
-        begin = self._durability.begin
+        begin = self._node_store.begin
         if begin is None or runner.is_woken:
             return NOT_NOW
         try:
@@ -267,7 +267,7 @@ class DurableCell(Cell):
         self.is_saving = False
         self._ver += 1
         self._saved, self._is_stored = cast("bytes", write.payload), True
-        self._durability.saved()
+        self._node_store.saved()
 
     async def settled(self, write: Write, first: Awaitable[Written]) -> None:
         """Wait for such a write in a task."""
@@ -277,7 +277,7 @@ class DurableCell(Cell):
     def concluded(self, runner: Runner) -> Any:
         """End a turn that is saved; return its value."""
         self.transaction = None
-        self.alarms.arm_again()
+        self.reminders.arm_again()
         value, runner.value = runner.value, None
         self._over(runner)
         return value
@@ -290,7 +290,7 @@ class DurableCell(Cell):
             return await super()._special(envelope)
         if isinstance(sink, Remembered):
             return await self._once(sink, envelope)
-        if self.alarms.ticks and (name := self.alarms.name_of(envelope)) is not None:
+        if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             await self._tick(name, envelope)
             return None
         if kwargs or options.timeout is not None:
@@ -305,10 +305,10 @@ class DurableCell(Cell):
         """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
         method = envelope[0].name
         key = reply_key(method, sink.key)
-        found = await self._durability.reply(self._row, key)
+        found = await self._node_store.reply(self._row, key)
         if found is None:
             return await self._transact(super()._special(envelope), envelope, key)
-        arguments, value = self._durability.codec.unpack(found)
+        arguments, value = self._node_store.codec.unpack(found)
         if arguments != sink.arguments:
             raise CallError(
                 f"{self.name}.{method}: this idempotency key was used with other arguments; take a new key",
@@ -355,7 +355,7 @@ class DurableCell(Cell):
         """
         sink = cast("Remembered", envelope[3])
         try:
-            packed = self._durability.codec.pack([sink.arguments, value])
+            packed = self._node_store.codec.pack([sink.arguments, value])
         except CodecError as error:
             raise CodecError(
                 f"{self.name}.{envelope[0].name} was undone, for its reply cannot be stored with its key: {error}"
@@ -370,7 +370,7 @@ class DurableCell(Cell):
             await self._write(None if is_deletion else payload, reply)
             self._saved, self._is_stored = payload, not is_deletion
         transaction.is_deleting = False
-        self.alarms.arm_again()
+        self.reminders.arm_again()
         if transaction.has_effects:
             await transaction.release()
 
@@ -388,10 +388,10 @@ class DurableCell(Cell):
         Raises:
             StoreError: If the state is too large.
         """
-        if payload is not None and len(payload) > self._durability.max_state_bytes:
+        if payload is not None and len(payload) > self._node_store.max_state_bytes:
             raise self._failure(
                 f"{self.name}: its state of {len(payload)} bytes is not stored: "
-                f"NodeConfig(max_state_bytes={self._durability.max_state_bytes}) is the most; keep less in one actor, "
+                f"NodeConfig(max_state_bytes={self._node_store.max_state_bytes}) is the most; keep less in one actor, "
                 f"or raise it"
             )
         keep = None
@@ -401,7 +401,7 @@ class DurableCell(Cell):
                 self._since_kept, keep = 0, REMEMBERED_MAX
         if payload == self._saved and not self._is_stored:
             payload = None  # only a reply is new: the state is still what everyone begins with
-        due = self.alarms.due()
+        due = self.reminders.due()
         replies = () if reply is None else (reply,)
         self._operation += 1
         return Write(
@@ -416,7 +416,7 @@ class DurableCell(Cell):
         """
         self.is_saving = True
         try:
-            await self._durability.write(write, first)
+            await self._node_store.write(write, first)
         except StoreError as error:
             self._is_spent = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
             what = f"{self.name} could not save what it did: {error.args[0]}"
@@ -436,11 +436,11 @@ class DurableCell(Cell):
             return  # it never began, or is about to go
         actor = cast("DurableActor[Any]", self.actor)
         try:
-            actor.state, self.alarms.known = self._unpacked(self._saved, self._form.schema, actor)
+            actor.state, self.reminders.known = self._unpacked(self._saved, self._form.schema, actor)
         except StoreError as error:  # its class cannot make again what it let be packed
             self._is_spent = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
-        self.alarms.arm()
+        self.reminders.arm()
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Give an error to whom it belongs; a spent activation goes in any case, so that the next one claims.
@@ -450,7 +450,7 @@ class DurableCell(Cell):
         if not self._is_spent:
             return super().raised(envelope, error)
         sink = envelope[3]
-        if self.life is not None:
+        if self.spawn_state is not None:
             if not super().raised(envelope, error):
                 self.host.failed(self, error, envelope)
             return True
@@ -466,10 +466,10 @@ class DurableCell(Cell):
 
     def _packed(self, actor: DurableActor[Any]) -> bytes:
         """Return what is stored of the state and its reminders."""
-        codec, content = self._durability.codec, None
+        codec, content = self._node_store.codec, None
         try:
             content = self._form.content(actor.state)
-            reminders = self.alarms.parts() if self.alarms.known else _NONE
+            reminders = self.reminders.parts() if self.reminders.known else _NONE
             return codec.pack([FORMAT, content, reminders])
         except (CodecError, TypeError) as error:
             why = codec.explain(content, "self.state") if isinstance(error, CodecError) else error
@@ -477,7 +477,7 @@ class DurableCell(Cell):
 
     def _initial(self) -> bytes:
         actor = cast("DurableActor[Any]", self.actor)
-        return self._durability.codec.pack([FORMAT, self._form.content(actor.initial_state()), _NONE])
+        return self._node_store.codec.pack([FORMAT, self._form.content(actor.initial_state()), _NONE])
 
     def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> Stored:
         """Return the state and the reminders that were stored.
@@ -486,7 +486,7 @@ class DurableCell(Cell):
             StoreError: If they cannot be had.
         """
         try:
-            version, content, reminders = self._durability.codec.unpack(payload)
+            version, content, reminders = self._node_store.codec.unpack(payload)
             if version != FORMAT:
                 raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
             found = {one.name: one for one in map(Reminder.from_parts, reminders)}
@@ -522,7 +522,7 @@ class DurableCell(Cell):
         transaction = self._open("delete_state()")
         actor = cast("DurableActor[Any]", self.actor)
         actor.state = actor.initial_state()
-        self.alarms.known = {}
+        self.reminders.known = {}
         transaction.is_deleting = self._is_stored
 
     async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
@@ -537,68 +537,68 @@ class DurableCell(Cell):
             raise TypeError(
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
             )
-        if not self._durability.is_readable(self._row):
+        if not self._node_store.is_readable(self._row):
             raise TypeError(f"the key of {self.name} is too long for reminders: use a digest of it")
-        codec = self._durability.codec  # what is stored is no pickle
+        codec = self._node_store.codec  # what is stored is no pickle
         try:
             args = cast("tuple[Any, ...]", codec.copy(args))
         except CodecError:
             raise codec.explain(args, "args") from None
-        self.alarms.keep(Reminder.at(name, when, time.time(), message.name, args))
+        self.reminders.keep(Reminder.at(name, when, time.time(), message.name, args))
 
     async def forget(self, name: str) -> bool:
         """See `Context.forget`."""
         self._open("forget()")
-        return self.alarms.known.pop(name, None) is not None
+        return self.reminders.known.pop(name, None) is not None
 
     # ---- reminders ---------------------------------------------------------------------------------
 
     async def _tick(self, name: str, envelope: Envelope) -> None:
         """Run a reminder's tick, and save with it when the next one is."""
-        alarms, now = self.alarms, time.time()
+        reminders, now = self.reminders, time.time()
         try:
-            reminder = alarms.due_by(name, envelope, now)
+            reminder = reminders.due_by(name, envelope, now)
             if reminder is None:
                 return
 
             async def run() -> Any:
-                alarms.went_off(reminder, now)
+                reminders.went_off(reminder, now)
                 if reminder.is_skipped(now):
                     return None
                 return await super(DurableCell, self)._special(envelope)
 
             await self._transact(run(), envelope)
-            alarms.worked(name)
+            reminders.worked(name)
         except Exception as error:
             failures = self.kind.actor.failures
             if self._is_spent or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
                 raise
             # It is undone, and still due. The actor goes on: its other reminders and its callers do not wait for this.
-            pause = round(alarms.failed(name), 3)
+            pause = round(reminders.failed(name), 3)
             what = "a reminder's message failed, and is told again after a pause"
             self.host.log.error(
                 what, actor=self.name, reminder=name, method=envelope[0].name, pause=pause, exc_info=error
             )
         finally:
-            alarms.ended(name)
+            reminders.ended(name)
 
     def refuse_rest(self, make: Callable[[Envelope], RingcastError]) -> None:
         """Answer all that still waits with an error; ticks are nobody's messages, and are fired again later."""
-        self.alarms.put_off(RETRY)
+        self.reminders.put_off(RETRY)
         super().refuse_rest(make)
 
     def take_rest(self) -> list[Envelope]:
         """Return what still waits; ticks are fired by the next owner."""
-        self.alarms.forget_ticks()
+        self.reminders.forget_ticks()
         return super().take_rest()
 
     def cancel_timers(self) -> None:
         """End the timers of this activation; what is due soon is left to the node."""
         super().cancel_timers()
-        self.alarms.disarm()
-        due = self.alarms.due_again()
-        if due is not None and self.life is None and not self.host.is_leaving:
-            self._durability.expect(self.kind, self.key, due)
+        self.reminders.disarm()
+        due = self.reminders.due_again()
+        if due is not None and self.spawn_state is None and not self.host.is_leaving:
+            self._node_store.expect(self.kind, self.key, due)
 
 
 class DurableDoor(ActivationContext):

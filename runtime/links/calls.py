@@ -121,7 +121,7 @@ class Call(asyncio.Future[Any]):
     def refuse(self, wire: list[Any], link: Link | None) -> None:
         """Give the caller an error as it stands on the wire; `link` is where it came from, None for here."""
         assert link is not None, "errors of this node come as themselves, but for calls of clients"
-        self.fail(link.arrivals.blamed(self, error_from_wire(wire, link.codec)))
+        self.fail(link.incoming.blamed(self, error_from_wire(wire, link.codec)))
 
     def reader(self) -> Reader | None:
         """Return who reads the answers of a stream, if somebody still does."""

@@ -70,7 +70,7 @@ class Router(Protocol):
     in_flight: InFlight
     link_in_flight_bytes: int
     loop: asyncio.AbstractEventLoop
-    vigil: LeaseWatch
+    lease_watch: LeaseWatch
 
     @property
     def routes(self) -> Routes:

@@ -55,14 +55,14 @@ class Link(Outbound):
         peer: str,
         node_id: str,
         router: Router,
-        arrivals: Incoming,
+        incoming: Incoming,
         codec: Codec,
         connect: Callable[[Link], None],
         learn: Callable[[str, bytes | None], Kind],
         blob: Callable[[str], bytes | None],
     ) -> None:
         """Begin without a connection."""
-        super().__init__(peer, node_id, router, arrivals, codec, blob)
+        super().__init__(peer, node_id, router, incoming, codec, blob)
         self.trouble = "it has not been dialled yet"
         self.is_silent = False
         """Whether the peer has said that it sends nothing more over this connection."""
@@ -126,7 +126,7 @@ class Link(Outbound):
         self._send_kept()
 
     def _make_sieve(self) -> Sieve | None:
-        return self.arrivals.guard.sieve(self, self.arrivals.seals)
+        return self.incoming.guard.sieve(self, self.incoming.seals)
 
     def down(self, connection: Connection, why: str) -> None:
         """Note the end of a connection."""
@@ -144,7 +144,7 @@ class Link(Outbound):
         if self._gathers == HEARING:  # it ended in the middle of what was heard, and perhaps nobody says `heard`
             self._gathers = NO
         connection.close()
-        self.arrivals.link_lost(self)
+        self.incoming.link_lost(self)
         self.router.routes.link_down(self, why)
 
     def connect_soon(self) -> None:
@@ -245,7 +245,7 @@ class Link(Outbound):
         now = monotonic()
         self._inline_until = now + SLICE
         if cancelled:
-            self.arrivals.forget_old_cancels(self, now)
+            self.incoming.forget_old_cancels(self, now)
         count = grouped = heavy_ones = 0
         cell: Cell | None
         filled: Cell | None = None
@@ -324,7 +324,7 @@ class Link(Outbound):
                     self._undecodable(frame)
                 elif code in (REQUEST, TELL):
                     kind, message = messages[frame[2] if code == REQUEST else frame[1]]
-                    self.arrivals.message(self, kind, message, frame)
+                    self.incoming.message(self, kind, message, frame)
                 else:
                     self._receive_rare(code, frame)
         finally:
@@ -403,7 +403,7 @@ class Link(Outbound):
             if self.codec.failure is None and code in (REQUEST, TELL):
                 self.received += 1
                 kind, message = self.messages[frame[2] if code == REQUEST else frame[1]]
-                self.arrivals.message(self, kind, message, frame)
+                self.incoming.message(self, kind, message, frame)
             else:
                 yield frame
 
@@ -452,7 +452,7 @@ class Link(Outbound):
                 self.connection.expect(frame[1], frame[2])
             case wire.REQUEST_X | wire.TELL_X:
                 kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]
-                self.arrivals.message(self, kind, message, frame)
+                self.incoming.message(self, kind, message, frame)
             case wire.ERROR:
                 call = calls.pop(frame[1], None)
                 if call is not None:
@@ -462,31 +462,31 @@ class Link(Outbound):
                 if call is not None and (stream := call.reader()) is not None:
                     stream.feed(frame[2])
                 elif call is not None and type(call) is Call:
-                    self.arrivals.streamed(self, call)
+                    self.incoming.streamed(self, call)
             case wire.END:
                 call = calls.pop(frame[1], None)
                 if call is not None and (stream := call.reader()) is not None:
                     stream.end()
                 elif call is not None and type(call) is Call:
-                    self.arrivals.streamed(self, call)
+                    self.incoming.streamed(self, call)
             case wire.PULL:
-                self.arrivals.pull(self, frame[1], frame[2])
+                self.incoming.pull(self, frame[1], frame[2])
             case wire.CANCEL:
                 kind, message = self.messages[frame[2]]
-                self.arrivals.cancel(self, kind, message, frame[1], frame[3], frame[4])
+                self.incoming.cancel(self, kind, message, frame[1], frame[3], frame[4])
             case wire.DEFINE:
                 self._learn_message(*frame[1:6])
             case wire.MOVED:
                 self.router.routes.moved(frame[1], frame[2], frame[3])
             case wire.LOST:
                 kind, message = self.messages[frame[1]]
-                self.arrivals.lost(kind, message, frame[2], frame[3])
+                self.incoming.lost(kind, message, frame[2], frame[3])
             case wire.SYSTEM:
                 if type(frame[1]) is not int or type(frame[2]) is not str:
                     raise CodecError("a verb that is none")
-                self.arrivals.system(self, frame[1], frame[2], frame[3:])
+                self.incoming.system(self, frame[1], frame[2], frame[3:])
             case wire.FOR_CLIENT:
-                self.arrivals.for_client(self, frame)
+                self.incoming.for_client(self, frame)
             case wire.HOLD:
                 self.hold_back("peer", frame[1] is True)
             case wire.BYE:
@@ -521,7 +521,7 @@ class Link(Outbound):
                     call.fail(unencodable(call.route.name, call.message.name, self.peer, error))
         elif code in (wire.REQUEST, wire.REQUEST_X):
             what = f"the arguments could not be decoded on node {self.node_id}: {error}"
-            self.arrivals.asker(self, frame).fail(frame[1], CodecError(what))
+            self.incoming.asker(self, frame).fail(frame[1], CodecError(what))
             self._grant_one(frame[2], frame[3])
         elif code in (wire.TELL, wire.TELL_X):
             self._lose(frame[1], frame[2], error)

@@ -51,7 +51,7 @@ class Outbound:
         peer: str,
         node_id: str,
         router: Router,
-        arrivals: Incoming,
+        incoming: Incoming,
         codec: Codec,
         blob: Callable[[str], bytes | None],
     ) -> None:
@@ -59,10 +59,10 @@ class Outbound:
         self.peer = peer
         self.node_id = node_id
         self.router = router
-        self.arrivals = arrivals
+        self.incoming = incoming
         self.loop = router.loop
         self.gate = router.gate
-        self.vigil = router.vigil
+        self.lease_watch = router.lease_watch
         self.max_message = 0
         """Bytes of the largest message that both nodes take; known while the link is up."""
         self.is_up = False
@@ -184,7 +184,7 @@ class Outbound:
         """Return whether large messages may be written now; if not, `Connection.go_on` follows."""
         if boot_time() < self.gate.until:
             return True
-        if self.vigil.hold(self):
+        if self.lease_watch.hold(self):
             return False
         if self.connection is not None:
             self.connection.drop_effects()
@@ -192,7 +192,7 @@ class Outbound:
 
     def _may_sort(self) -> bool:
         """The gate is closed: wait, or leave out what turns have said if waiting is over; return whether it is."""
-        if self.vigil.hold(self):
+        if self.lease_watch.hold(self):
             return False
         self._leave_out()
         return True
@@ -229,22 +229,22 @@ class Outbound:
                         self._out.append(self._instead(number))
                 case Request(number):
                     call = self.router.calls.pop(number, None)
-                    error = self.vigil.suppressed(NOT_SENT)
+                    error = self.lease_watch.suppressed(NOT_SENT)
                     if call is not None:
-                        call.fail(self.arrivals.blamed(call, error))
+                        call.fail(self.incoming.blamed(call, error))
                 case Told(message_number):
                     self._not_told(self._defined[message_number])
                 case None:
                     self._out.append(frame)
 
     def _not_told(self, message: Message) -> None:
-        error = self.vigil.suppressed(NOT_SENT)
-        self.arrivals.host.dead.add(message.class_name, message.name, str(error))
+        error = self.lease_watch.suppressed(NOT_SENT)
+        self.incoming.host.dead.add(message.class_name, message.name, str(error))
 
     def _instead(self, number: int) -> bytes:
         """Return what the peer gets instead of an answer that may not leave; a stream gets it once, and ends."""
-        error = self._packed_error(self.vigil.suppressed())
-        self.arrivals.host.stop_stream(self, number)
+        error = self._packed_error(self.lease_watch.suppressed())
+        self.incoming.host.stop_stream(self, number)
         return self.pack([wire.ERROR, number, error])
 
     def _packed_error(self, error: CallError) -> list[Any]:
@@ -324,7 +324,7 @@ class Outbound:
             case Request(number):
                 call = self.router.calls.pop(number, None)
                 if call is not None:
-                    call.fail(self.arrivals.blamed(call, self.vigil.suppressed(NOT_SENT)))
+                    call.fail(self.incoming.blamed(call, self.lease_watch.suppressed(NOT_SENT)))
             case Told(message_number):
                 self._not_told(self._defined[message_number])
 
@@ -376,19 +376,19 @@ class Outbound:
 
     def _keep_answer(self, number: int, frame: bytes, buffers: list[memoryview]) -> None:
         """Keep an answer to who asked through another node and is not connected yet, for `ANSWERS_KEPT` seconds."""
-        member = self.arrivals.host.kinds.members.get(self.peer)
+        member = self.incoming.host.kinds.members.get(self.peer)
         if member is None:
             return
         if not self._kept:
             self.loop.call_later(ANSWERS_KEPT, self._drop_kept)
-            self.arrivals.host.tenancy.unsaid += 1
+            self.incoming.host.ownership.unsaid += 1
             self.connect_soon()
         self._kept.append((member.incarnation, number, frame, buffers))
 
     def _drop_kept(self) -> None:
         if self._kept:
             self._kept = []
-            self.arrivals.host.tenancy.unsaid -= 1
+            self.incoming.host.ownership.unsaid -= 1
 
     def _send_kept(self) -> None:
         kept = self._kept

@@ -74,7 +74,7 @@ class Peers:
         plain_codec: Codec,
         router: Router,
         host: Host,
-        arrivals: Incoming,
+        incoming: Incoming,
     ) -> None:
         """Know what the handshake tells; the member's address and incarnation come with the view."""
         self.node_id = trust.node_id
@@ -83,7 +83,7 @@ class Peers:
         self.config = config
         self.router = router
         self.host = host
-        self.arrivals = arrivals
+        self.incoming = incoming
         self.allowance = PeerLimits.for_nodes(config)
         self.incarnation = 0
         self.address = ""
@@ -120,7 +120,7 @@ class Peers:
                 node_id,
                 self.node_id,
                 self.router,
-                self.arrivals,
+                self.incoming,
                 self._codec,
                 self._dial,
                 self.host.kinds.learn,
@@ -237,7 +237,7 @@ class Peers:
         if link.connection is not connection or old is None or (old.allow is None) != (identity.allow is None):
             return
         link.identity = connection.identity = identity
-        link.sieve = self.arrivals.guard.sieve(link, self.arrivals.seals)
+        link.sieve = self.incoming.guard.sieve(link, self.incoming.seals)
 
     def _heed(self, identity: Identity | None, hello: dict[str, Any]) -> None:
         """Learn of who has the secret which of its keys were dropped."""
@@ -258,7 +258,7 @@ class Peers:
             return
         backlog, link.backlog = link.backlog, []
         for parcel in backlog:  # never sent: the next owner gets them
-            self.arrivals.place_again(parcel)
+            self.incoming.place_again(parcel)
         if has_left and link.is_up:
             # It sends on what comes until it has heard that nothing more comes, and then closes the connection.
             link.send_frame([BYE])
@@ -284,7 +284,7 @@ class Peers:
                 backlog, link.backlog = link.backlog, []
                 for parcel in backlog:
                     why = f"node {self.node_id}, to which it was sent, is cut off from the majority of its cluster"
-                    self.arrivals.undeliverable(parcel, why)
+                    self.incoming.undeliverable(parcel, why)
 
     # ---- dialling ------------------------------------------------------------------------------
 
@@ -605,7 +605,7 @@ class Peers:
         await self.pay()
         for link in self.links.values():
             for parcel in link.backlog:
-                self.arrivals.undeliverable(parcel, f"node {self.node_id} left before it could send it on")
+                self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could send it on")
             link.backlog.clear()
         self._stopped = True
         for dial in list(self._dials.values()):

@@ -50,7 +50,7 @@ class Parts:
         self.node_id = options.trust.node_id
         self.profile = profile = config.membership_profile(is_local=self.options.is_local)
         self.gate = gate = Gate()
-        self.vigil = vigil = LeaseWatch(self.node_id, gate, profile.lease)
+        self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease)
         self.groups = groups = Groups(self.options.quorum)
         earlier = vars(router).get("routes")
         Router.__init__(
@@ -61,7 +61,7 @@ class Parts:
             config.in_flight_bytes,
             config.link_in_flight_bytes,
             gate,
-            vigil,
+            lease_watch,
         )
         if earlier is not None:  # refs must not take a route of an earlier run for one of this
             router.routes.version = earlier.version + 1
@@ -69,23 +69,23 @@ class Parts:
         self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
         kinds = Kinds(self.node_id, router, allows_pickle, groups)
         self.host = host = Host(self.node_id, router, kinds, self.codec, dead_letters)
-        self.tenancy = tenancy = Ownership(self.node_id, kinds, gate, vigil)
-        host.gate, host.tenancy, host.move_seconds, tenancy.host = gate, tenancy, profile.drain, host
+        self.ownership = ownership = Ownership(self.node_id, kinds, gate, lease_watch)
+        host.gate, host.ownership, host.move_seconds, ownership.host = gate, ownership, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
-        self.arrivals = arrivals = Incoming(self.node_id, host, router)
-        self.peers = Peers(self.trust, config, self.codec, plain, router, host, arrivals)
+        self.incoming = incoming = Incoming(self.node_id, host, router)
+        self.peers = Peers(self.trust, config, self.codec, plain, router, host, incoming)
         self.system = system = NodeCalls(self.node_id, router, host, config.ask_timeout)
         system.peers = self.peers
         routes = router.routes
         router.host = routes.host = host
-        routes.peers, routes.arrivals, routes.has_register = self.peers, arrivals, True
-        arrivals.peers, arrivals.verbs = self.peers, system.verbs
-        arrivals.seals = seals = self._make_seals()
-        arrivals.guard = guard = Guard(self.node_id, self.options.cluster, authorize)
-        self.gateway = Gateway(self.trust, config, plain, router, host, arrivals, guard, seals)
+        routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
+        incoming.peers, incoming.verbs = self.peers, system.verbs
+        incoming.seals = seals = self._make_seals()
+        incoming.guard = guard = Guard(self.node_id, self.options.cluster, authorize)
+        self.gateway = Gateway(self.trust, config, plain, router, host, incoming, guard, seals)
         host.lifecycle = self.lifecycle = lifecycle = Lifecycle(host, router, system, config.root, config.drain_timeout)
         self.registry = registry = lifecycle.registry
-        routes.locator, routes.locations = lifecycle.locator, registry.whereabouts
+        routes.locator, routes.locations = lifecycle.locator, registry.locations
         self.store = NodeStore(
             host,
             plain,
@@ -97,12 +97,12 @@ class Parts:
         )
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
         self.peers.on_up, self.peers.on_over = registry.linked, registry.shut_out
-        vigil.refused += [tenancy, routes, self.peers]
+        lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:
         """Give the parts the event loop on which the node starts."""
         self.router.loop = self.router.routes.loop = self.router.limits.loop = loop
-        self.host.loop = self.host.runners.loop = self.vigil.loop = loop
+        self.host.loop = self.host.runners.loop = self.lease_watch.loop = loop
 
     def _make_codec(self, allow_pickle: bool) -> Codec:
         return Codec(

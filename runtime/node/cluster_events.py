@@ -44,8 +44,8 @@ class ClusterEvents:
             gate=parts.gate,
             shares_of=parts.groups.shares_of,
             on_met=precompute_node,
-            on_opened=lambda opened: self.from_thread(parts.tenancy.wake),
-            on_lease=lambda: self.from_thread(parts.vigil.leased),
+            on_opened=lambda opened: self.from_thread(parts.ownership.wake),
+            on_lease=lambda: self.from_thread(parts.lease_watch.leased),
             on_fence=lambda why, me: self.from_thread(self._fence, me),
             on_view=lambda view: self.from_thread(self._install, view),
             on_event=lambda event: self.from_thread(on_event, event),
@@ -60,8 +60,8 @@ class ClusterEvents:
         )
         parts.groups.changed = self.membership.reshare
         parts.store.on_opened = self._announce_store
-        parts.tenancy.emptied = self.membership.emptied
-        parts.vigil.on_changed = self._lease_changed
+        parts.ownership.emptied = self.membership.emptied
+        parts.lease_watch.on_changed = self._lease_changed
 
     def from_thread(self, function: Callable[..., object], *args: Any) -> None:
         """Call `function` on the application's event loop, unless that loop is closed."""
@@ -85,9 +85,9 @@ class ClusterEvents:
         me = view.member(parts.node_id)  # the membership's thread may have begun another run by now
         assert me is not None, "a node receives only views that contain it"
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
-        parts.tenancy.shares = self.membership.shares
+        parts.ownership.shares = self.membership.shares
         host.kinds.install(view)
-        parts.tenancy.view_changed()
+        parts.ownership.view_changed()
         host.view_number = view.number
         parts.router.routes.view_changed(view.number)
         host.release_moved()
@@ -117,9 +117,9 @@ class ClusterEvents:
         parts.router.sink.give_up()
         for link in [*parts.peers.links.values(), *parts.gateway.links]:
             link.give_up()
-        parts.vigil.fenced()
+        parts.lease_watch.fenced()
         parts.gate.passed()
-        parts.vigil.leased()
+        parts.lease_watch.leased()
 
     def _lease_changed(self, is_serving: bool) -> None:
         me = self.membership.me

@@ -43,7 +43,7 @@ from ...security.channels import CONTROL
 from ...security.streams import accepted
 from ..routing.node_calls import SYSTEM
 from ..supervision.child_side import supervisor_of
-from ..supervision.spawn_state import life_of, spawn_state_of
+from ..supervision.spawn_state import require_spawn_state, spawn_state_of
 from ..transport.frames import HEAD, PROTOCOL
 
 if TYPE_CHECKING:
@@ -298,8 +298,8 @@ def _shown(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
         "mailbox": len(cell.queue or ()) + len(cell.parked or ()),
         "running": [{"method": envelope[0].name, "seconds": round(now - since, 3)} for envelope, since in running],
         "supervisor": supervisor_of(cell),
-        "restart": None if cell.life is None else life_of(cell).restart.value,
-        "restarts": 0 if cell.life is None else life_of(cell).restarts,
+        "restart": None if cell.spawn_state is None else require_spawn_state(cell).restart.value,
+        "restarts": 0 if cell.spawn_state is None else require_spawn_state(cell).restarts,
         "failures": cell.failures,
     }
 
@@ -322,11 +322,11 @@ def _waiting(row: Row, why: str) -> dict[str, Any]:
 
 
 def _state(cell: Cell, lifecycle: Lifecycle) -> str:
-    life = spawn_state_of(cell)
+    spawn_state = spawn_state_of(cell)
     if cell.is_going:
         return "ending"
     if lifecycle.supervisors.is_failing(cell, monotonic()):
         return "failing"
     if cell.actor is not None and cell.retiring is None:
         return "active"
-    return "restarting" if cell.failures or (life is not None and life.restarts) else "starting"
+    return "restarting" if cell.failures or (spawn_state is not None and spawn_state.restarts) else "starting"

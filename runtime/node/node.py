@@ -253,7 +253,7 @@ class Node:
         await first_view
         with contextlib.suppress(TimeoutError):  # a node whose cluster has no majority at present is a member, too
             async with asyncio.timeout(self._parts.profile.lease):
-                await self._parts.vigil.first.wait()
+                await self._parts.lease_watch.first.wait()
 
     async def leave(self) -> None:
         """Hand the actors over and leave; any number of times. A start under way ends with `NodeStopped`.
@@ -284,7 +284,7 @@ class Node:
         if self._has_membership:
             await self._hand_over(self._config.drain_timeout)
         else:  # there is no lease, and no view by which anything could be handed over
-            self._parts.vigil.end()
+            self._parts.lease_watch.end()
             await asyncio.gather(self._host.drain(0.0), self._parts.gateway.leave(0.0))
         await self._end(f"node {self.id} has left its cluster")
         self._watchdog.stop()
@@ -303,7 +303,7 @@ class Node:
         await self._parts.lifecycle.spawner.handed_over(patience)
         await self._parts.system.posted(GOODBYES)
         await self._parts.peers.pay()
-        self._parts.vigil.end()
+        self._parts.lease_watch.end()
         await self._membership.release()
         await self._parts.peers.hear_out()
 
@@ -492,7 +492,7 @@ class Node:
             **self._parts.store.stats(),
             **{f"membership_{name}": value for name, value in self._membership.stats().items()},
             "dead_letters": self.dead_letters.total,
-            "forwarded": self._parts.arrivals.forwarded,
+            "forwarded": self._parts.incoming.forwarded,
             "control_refused": self._control.refused,
             "loop_lag_s_max": self._watchdog.lag_max,
         }
@@ -553,7 +553,7 @@ class Node:
         router.stopped = self._not_here
         router.routes.version += 1  # so that all refs ask whether it is
         gate.until = gate.until_monotonic = NEVER
-        self._parts.vigil.forked(self._not_here)
+        self._parts.lease_watch.forked(self._not_here)
         peers = {split_address(member.address) for member in self._host.kinds.members.values()}
         for link in self._parts.peers.links.values():
             transport = None if link.connection is None else link.connection.transport

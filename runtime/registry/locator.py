@@ -41,7 +41,7 @@ class Locator:
         self._host = host
         self._router = router
         self._routes = router.routes
-        self._register = register
+        self._registry = register
         self._sought: dict[tuple[str, Any], list[Sought]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
         self._nowhere: Link | None = None
@@ -55,8 +55,8 @@ class Locator:
 
     def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
         """Hold a message until its actor is found."""
-        if self._register.whereabouts.is_over(kind.name, key):
-            self._routes.arrivals.place(link, kind, key, envelope, hops, once)
+        if self._registry.locations.is_over(kind.name, key):
+            self._routes.incoming.place(link, kind, key, envelope, hops, once)
             return
         burden(envelope)
         waiting = self._sought.get((kind.name, key))
@@ -69,10 +69,10 @@ class Locator:
     async def _seek(self, kind: Kind, key: Any) -> None:
         host, me = None, self._host.node_id
         with contextlib.suppress(CallError):  # then it is refused, as one that has ended
-            host, _ = await self._register.find(kind.name, key)
+            host, _ = await self._registry.find(kind.name, key)
             while host is not None and host[0] == me and key not in kind.cells:
                 await self._host.wait_for_view(AGAIN)  # it has left this node, and its keeper does not know it yet
-                host, _ = await self._register.find(kind.name, key)
+                host, _ = await self._registry.find(kind.name, key)
         for link, envelope, hops, once in self._sought.pop((kind.name, key)):
             lighten(envelope)
             self._send_on(link, kind, key, envelope, hops, once, None if host is None else host[0])
@@ -80,20 +80,20 @@ class Locator:
     def _send_on(
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None, to: str | None
     ) -> None:
-        arrivals, number = self._routes.arrivals, envelope[4]
-        if link is not None and number and link.cancelled and arrivals.was_cancelled(link, number):
+        incoming, number = self._routes.incoming, envelope[4]
+        if link is not None and number and link.cancelled and incoming.was_cancelled(link, number):
             link.grant(envelope[0], key, 1)
             return
         is_here = key in kind.cells
         if is_here or to is None or to == self._host.node_id:
-            arrivals.place(link, kind, key, envelope, hops, once)  # or says that it has ended
+            incoming.place(link, kind, key, envelope, hops, once)  # or says that it has ended
             return
         if link is not None:
             link.grant(envelope[0], key, 1)
         try:
             self._routes.forward(kind, key, envelope, hops, once, to)
         except CallError as error:
-            arrivals.refuse(None, key, envelope, error)
+            incoming.refuse(None, key, envelope, error)
 
     # ---- routes whose end is not known ---------------------------------------------------------------
 
@@ -106,7 +106,7 @@ class Locator:
                 NO_NODE,
                 self._host.node_id,
                 self._router,
-                routes.arrivals,
+                routes.incoming,
                 self._host.codec,
                 lambda link: None,
                 self._host.kinds.learn,
@@ -128,7 +128,7 @@ class Locator:
     async def _look_up(self, kind: Kind, key: Any) -> None:
         routes = self._routes
         try:
-            host, _ = await self._register.find(kind.name, key)
+            host, _ = await self._registry.find(kind.name, key)
         except CallError as error:
             for route in routes.lost(kind.name, key):
                 routes.end(route, error)

@@ -115,10 +115,10 @@ class Registry:
     def __init__(self, host: Host, system: NodeCalls) -> None:
         """Belong to one node; `starter` is set afterwards."""
         self.starter: Starter
-        self.whereabouts = Locations(host.node_id, host.kinds)
+        self.locations = Locations(host.node_id, host.kinds)
         self._host = host
         self._system = system
-        self._keeper = Leader(host.node_id)
+        self._leader = Leader(host.node_id)
         self._tokens = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Reply]] = {}
         self._words: dict[str, list[Word]] = {}
@@ -151,18 +151,18 @@ class Registry:
 
     def keepers(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that keep a partition, its leader first; none without a view."""
-        copies = self._keeper.copies
+        copies = self._leader.copies
         return () if copies.view is None else copies.keepers(partition)
 
     def install(self, view: View) -> None:
         """Follow a view."""
-        known = self._keeper.copies.view
+        known = self._leader.copies.view
         if self.me is None or (known is not None and known.lineage == view.lineage and known.number >= view.number):
             return
         self._take_turns(view, monotonic())
         if self._is_limited and len(view.members) > 1:
-            self._carry_out(self._keeper.clear())  # what it kept while it was alone is nobody's business
-        self._carry_out(self._keeper.install(view, monotonic()))
+            self._carry_out(self._leader.clear())  # what it kept while it was alone is nobody's business
+        self._carry_out(self._leader.install(view, monotonic()))
         for member in view.members:
             self.excuse(member.id)
 
@@ -178,7 +178,7 @@ class Registry:
         peers = self._system.peers
         if self._is_limited or peers.is_limited(node) or peers.is_over(node):
             self._words.pop(node, None)
-            self._carry_out(self._keeper.excuse(node, monotonic()))
+            self._carry_out(self._leader.excuse(node, monotonic()))
 
     def _take_turns(self, view: View, now: float) -> None:
         """Say when each other member may be dialled for the sake of words: see above."""
@@ -205,21 +205,21 @@ class Registry:
 
     def fenced(self) -> None:
         """This run of the node is over: what it kept is the business of others now."""
-        self._carry_out(self._keeper.clear())
+        self._carry_out(self._leader.clear())
 
     @property
     def is_clear(self) -> bool:
         """Whether nothing is left here that other keepers still need."""
-        return self._keeper.copies.view is None or self._is_limited or self._keeper.copies.is_clear
+        return self._leader.copies.view is None or self._is_limited or self._leader.copies.is_clear
 
     def waiting(self) -> list[tuple[Row, str]]:
         """Return the rows that this node leads and whose actors run nowhere, with the reason."""
-        return self._keeper.waiting()
+        return self._leader.waiting()
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
-        rows = sum(len(copy.rows) for copy in self._keeper.copies.copies.values())
-        return {"register_rows": rows, "restarts_elsewhere": self._keeper.restarts}
+        rows = sum(len(copy.rows) for copy in self._leader.copies.copies.values())
+        return {"register_rows": rows, "restarts_elsewhere": self._leader.restarts}
 
     def stop(self) -> None:
         """Do nothing any more."""
@@ -252,12 +252,12 @@ class Registry:
     def _flush(self) -> None:
         if self._host.ended is not None:
             return
-        self._carry_out(self._keeper.flush())
+        self._carry_out(self._leader.flush())
         self._will_flush = False
         self._speak(monotonic())
         if self._timer is not None:
             self._timer.cancel()
-        delay = max(self._keeper.next_deadline() - monotonic(), 0.01)
+        delay = max(self._leader.next_deadline() - monotonic(), 0.01)
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
     def _speak(self, now: float) -> None:
@@ -274,7 +274,7 @@ class Registry:
 
     def _tick(self) -> None:
         self._timer = None
-        self._carry_out(self._keeper.tick(monotonic()))
+        self._carry_out(self._leader.tick(monotonic()))
 
     async def _on_words(self, sender: str, words: list[Any]) -> None:
         now = monotonic()
@@ -282,7 +282,7 @@ class Registry:
             word = word_from_wire(parts)
             if isinstance(word, Put | Rows):
                 self._learn_classes(word.rows, sender)
-            self._carry_out(self._keeper.receive(word, sender, now))
+            self._carry_out(self._leader.receive(word, sender, now))
 
     # ---- classes that travel by value --------------------------------------------------------------
 
@@ -395,13 +395,13 @@ class Registry:
         return not self._is_limited or self.keepers(partition_of_path(row_id[1]))[:1] == (self._host.node_id,)
 
     def _learn(self, row_id: RowId, host: Identity) -> None:
-        self.whereabouts.learn(row_id[0], (SPAWNED, row_id[1]), host)
+        self.locations.learn(row_id[0], (SPAWNED, row_id[1]), host)
 
     async def _ask(self, row_id: RowId, verb: str, *args: Any) -> list[Any]:
         """Ask the member that leads a row, until one answers."""
         partition = partition_of_path(row_id[1])
         while True:
-            copies = self._keeper.copies
+            copies = self._leader.copies
             if copies.view is None:  # between two runs of this node
                 await self._host.wait_for_view(RETRY)
                 continue
@@ -427,31 +427,31 @@ class Registry:
         if "@" in row.id[0] and not self._host.kinds.named(row.id[0]).is_here:
             await self._fetch_class(row.id[0], asker)
         token = next(self._tokens)
-        return await self._answered(token, self._keeper.claim(token, row, monotonic(), is_held=is_held))
+        return await self._answered(token, self._leader.claim(token, row, monotonic(), is_held=is_held))
 
     async def _on_where(self, row_id: list[str], or_end: bool) -> list[Any] | None:
         token = next(self._tokens)
-        found = self._keeper.where(token, (row_id[0], row_id[1]), monotonic(), or_end=or_end)
+        found = self._leader.where(token, (row_id[0], row_id[1]), monotonic(), or_end=or_end)
         return await self._answered(token, found)
 
     async def _on_awaits(self, row_id: list[str]) -> list[Any]:
-        nodes, part = self._keeper.awaited((row_id[0], row_id[1]))
+        nodes, part = self._leader.awaited((row_id[0], row_id[1]))
         return [[*nodes], part]
 
     async def _on_ended(self, row_id: list[str], host: list[Any], reason: str) -> list[Any] | None:
         token = next(self._tokens)
         who = row_id[0], row_id[1]
-        return await self._answered(token, self._keeper.ended(token, who, (host[0], host[1]), reason, monotonic()))
+        return await self._answered(token, self._leader.ended(token, who, (host[0], host[1]), reason, monotonic()))
 
     async def _on_released(self, row_id: list[str], host: list[Any]) -> list[Any] | None:
         token = next(self._tokens)
         who = row_id[0], row_id[1]
-        return await self._answered(token, self._keeper.released(token, who, (host[0], host[1]), monotonic()))
+        return await self._answered(token, self._leader.released(token, who, (host[0], host[1]), monotonic()))
 
     async def _on_noted(self, row_id: list[str], host: list[Any], notes: list[Any] | None) -> list[Any] | None:
         token = next(self._tokens)
         who, run = (row_id[0], row_id[1]), (host[0], host[1])
-        noted = self._keeper.noted(token, who, run, notes_from_wire(notes), monotonic())
+        noted = self._leader.noted(token, who, run, notes_from_wire(notes), monotonic())
         return await self._answered(token, noted)
 
     async def _answered(self, token: int, effects: list[Effect]) -> list[Any] | None:
@@ -463,7 +463,7 @@ class Registry:
             async with asyncio.timeout(PATIENCE):
                 reply = await answer
         except TimeoutError:
-            self._keeper.give_up(token)
+            self._leader.give_up(token)
             return None
         finally:
             self._answers.pop(token, None)
@@ -489,13 +489,13 @@ class Registry:
         except CallError as error:
             why = str(error.args[0])
             if is_new and error.node is None:
-                self._carry_out(self._keeper.unplaceable(row.id, why, monotonic()))
+                self._carry_out(self._leader.unplaceable(row.id, why, monotonic()))
             else:
-                self._carry_out(self._keeper.placed(row.id, None, why, monotonic()))
+                self._carry_out(self._leader.placed(row.id, None, why, monotonic()))
             return
         member = self._host.kinds.members.get(host)
         identity = None if member is None else member.identity
-        self._carry_out(self._keeper.placed(row.id, identity, f"node {host} has left", monotonic()))
+        self._carry_out(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
 
     async def _choose(self, row: Row) -> str:
         """Return the id of the node where an actor is to run.
@@ -576,7 +576,7 @@ class Registry:
         if hint is None:
             await self._host.hosted(kinds.named(name))
             return kinds.owner(kinds.named(name), key, None)
-        known = None if afresh else self.whereabouts.of(name, key, hint)
+        known = None if afresh else self.locations.of(name, key, hint)
         if known is not None:
             return known
         host, _ = await self.find(name, key)
@@ -595,7 +595,7 @@ class Registry:
         rows = [row.to_wire() for row in order.rows]
         kin = [[*row_id, [child.to_wire() for child in children]] for row_id, children in order.kin.items()]
         held = [[*row_id] for row_id in sorted(order.held)]
-        view = self._keeper.copies.view
+        view = self._leader.copies.view
         number = 0 if view is None else view.number
         try:
             outcomes = await self._system.call(
@@ -604,17 +604,17 @@ class Registry:
         except CallError as error:
             self._host.log.debug("a node did not start what it should", peer=order.host[0], error=str(error))
             await self._host.wait_for_view(RETRY)
-            self._keeper.unanswered(order.host)
+            self._leader.unanswered(order.host)
             self._carry_out(())
             return
         done = {(name, path): why for name, path, why in outcomes}
-        self._carry_out(self._keeper.begun(order.host, done, monotonic()))
+        self._carry_out(self._leader.begun(order.host, done, monotonic()))
 
     async def _on_begin(
         self, sender: str, view: int, rows: list[Any], kin: list[Any], held: list[Any], is_restart: bool
     ) -> list[list[Any]]:
         """Start actors, as the leader of their rows says; return for each what became of it."""
-        known = self._keeper.copies.view
+        known = self._leader.copies.view
         if known is None or view < known.number:
             raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
         families = {(name, path): [row_from_wire(child) for child in children] for name, path, children in kin}

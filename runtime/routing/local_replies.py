@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class LocalSink:
-    """Where answers to callers on this node go; while there is no lease they wait (see `vigil`)."""
+    """Where answers to callers on this node go; while there is no lease they wait (see `lease_watch`)."""
 
     def __init__(self, router: Router, peer: str) -> None:
         """Belong to the router of node `peer`."""
@@ -83,7 +83,7 @@ class LocalSink:
             self.fail(number, unencodable(None, None, self.peer, error))
             return
         self._held.append((say, number, value))
-        if not self._router.vigil.hold(self):
+        if not self._router.lease_watch.hold(self):
             self.give_up()
 
     def go_on(self) -> None:
@@ -99,5 +99,5 @@ class LocalSink:
         for _, number, _ in held:
             call = router.calls.get(number)
             if call is not None:
-                self.fail(number, router.routes.arrivals.blamed(call, router.vigil.suppressed()))
+                self.fail(number, router.routes.incoming.blamed(call, router.lease_watch.suppressed()))
                 router.host.stop_stream(self, number)

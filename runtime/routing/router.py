@@ -78,12 +78,12 @@ class Router:
         in_flight_bytes: int,
         link_in_flight_bytes: int,
         gate: Gate,
-        vigil: LeaseWatch,
+        lease_watch: LeaseWatch,
     ) -> None:
         """Start with no view; the node sets the parts and the loop before the first call."""
         self.node_id = node_id
         self.gate = gate
-        self.vigil = vigil
+        self.lease_watch = lease_watch
         self.loop: asyncio.AbstractEventLoop
         self.ask_timeout = ask_timeout = min(ask_timeout, LONGEST)
         self.copy_local = copy_local
@@ -91,7 +91,7 @@ class Router:
         # Not from 0: an answer to an earlier run of this node, by way of others, must not be taken for one to this.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
         self.calls: dict[int, Call] = {}
-        self.routes = Routes(node_id, self.calls, vigil)
+        self.routes = Routes(node_id, self.calls, lease_watch)
         self.in_flight = InFlight(in_flight_bytes)
         self.link_in_flight_bytes = link_in_flight_bytes
         self.sink = self.routes.sink = LocalSink(self, node_id)

@@ -76,12 +76,12 @@ def _is_counted(call: Call) -> bool:
 class Routes:
     """The routes of one node, and what waits in them."""
 
-    def __init__(self, node_id: str, calls: dict[int, Call], vigil: LeaseWatch) -> None:
+    def __init__(self, node_id: str, calls: dict[int, Call], lease_watch: LeaseWatch) -> None:
         """Start with no view; the node sets the loop and the parts before the first call."""
         self.loop: asyncio.AbstractEventLoop
         self.host: Host
         self.peers: Linked
-        self.arrivals: Incoming
+        self.incoming: Incoming
         self.sink: Sink
         self.locations: Locations
         self.locator: Locator
@@ -89,11 +89,11 @@ class Routes:
         """Grows with each view: a route of another version is stale."""
         self.view_number = 0
         self._node_id = node_id
-        self._vigil = vigil
+        self._lease_watch = lease_watch
         self._calls = calls
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
-        self.has_register = False
+        self.has_registry = False
         """Whether the places of spawned actors can be asked for; a client's node does that for it."""
         self._tidier: asyncio.TimerHandle | None = None
         self.refused = 0
@@ -160,7 +160,7 @@ class Routes:
             if owner is None and kinds.is_coming(route.kind):
                 return None
             return owner or kinds.owner(route.kind, route.key, None)
-        if not self.has_register or not is_spawned(route.key):  # or it leads to a node itself
+        if not self.has_registry or not is_spawned(route.key):  # or it leads to a node itself
             return self.host.kinds.owner(route.kind, route.key, route.node)
         return self.locations.of(route.kind.name, route.key, route.node)
 
@@ -206,7 +206,7 @@ class Routes:
         """Refuse what waits in a route: its peer is not connected, and this node serves nothing."""
         waiting, route.waiting = route.waiting, NOTHING
         for parcel in waiting:
-            self._refuse(parcel, self._vigil.refusal(route.name, parcel.message.name))
+            self._refuse(parcel, self._lease_watch.refusal(route.name, parcel.message.name))
 
     def go_on(self) -> None:
         """The lease is back; peers that are back tell by their links."""
@@ -223,7 +223,7 @@ class Routes:
             nested = [parcel for parcel in route.waiting if parcel.is_nested]
             for parcel in nested:
                 route.waiting.remove(parcel)
-                self._refuse(parcel, self._vigil.suppressed(NOT_SENT))
+                self._refuse(parcel, self._lease_watch.suppressed(NOT_SENT))
 
     def _refuse(self, parcel: Parcel, error: BaseException) -> None:
         if parcel.taken is not None and not parcel.taken.done():
@@ -274,7 +274,7 @@ class Routes:
         link = route.link
         waiting = route.waiting
         if link is not None and waiting and not link.is_up:
-            if self._vigil.is_lost:
+            if self._lease_watch.is_lost:
                 self._refuse_all(route)
             else:
                 link.connect_soon()
@@ -365,7 +365,7 @@ class Routes:
             taken.set_result(None)
         if link is None:  # this node became the owner while it waited
             frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
-            self.arrivals.message(None, route.kind, parcel.message, frame)
+            self.incoming.message(None, route.kind, parcel.message, frame)
             return 0
         if is_large:
             route.held += 1
@@ -474,7 +474,7 @@ class Routes:
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:
         """A peer has found room for `count` messages to an actor; `node` is where a spawned one runs."""
-        if node is not None and self.has_register:
+        if node is not None and self.has_registry:
             routes = [route for route in self._spawned.get((kind_name, key), ()) if route.link is link]
             route = min(routes, key=lambda route: route.credit + route.kept, default=None)
         else:
@@ -621,7 +621,7 @@ class Routes:
             self._adrift(number, call, node)
         elif call is not None and node in self.host.kinds.members:
             call.link = None if node == self._node_id else self.peers.link(node)
-            if call.route.node is not None and self.has_register:
+            if call.route.node is not None and self.has_registry:
                 member = self.host.kinds.members[node]
                 route = call.route
                 self.locations.learn(route.kind.name, route.key, member.identity)

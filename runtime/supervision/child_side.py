@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.ref import ActorRef
 from ..activation.ownership import FENCED
-from .spawn_state import life_of, spawn_state_of
+from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -39,7 +39,7 @@ class ChildSide:
         self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
     ) -> bool | None:
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is not None and cell.life is not None:
+        if cell is not None and cell.spawn_state is not None:
             self._lifecycle.supervisors.adopt(cell)  # who gives orders has it as its child
         return self.revive(name, key, delay, cause, restarts, is_failing) or None
 
@@ -48,24 +48,24 @@ class ChildSide:
     ) -> bool:
         """Start an actor whose cell was kept; False if it has gone, or goes on elsewhere. See `directives.Start`."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life is None or cell.is_going:
+        if cell is None or cell.spawn_state is None or cell.is_going:
             return False
-        life = life_of(cell)
+        spawn_state = require_spawn_state(cell)
         if cause is not None:
-            life.restarts += 1
+            spawn_state.restarts += 1
             self._host.restarts += 1
-            keeps_failing = is_failing and not life.is_failing
+            keeps_failing = is_failing and not spawn_state.is_failing
             log = self._host.log.error if keeps_failing else self._host.log.warning
             log(
                 "actor keeps failing: it is retried at the backoff's limit" if keeps_failing else "actor starts again",
                 actor=cell.name,
                 supervisor=supervisor_of(cell),
-                why=life.why if cause == cell.me else f"together with {cause!r}",
+                why=spawn_state.why if cause == cell.me else f"together with {cause!r}",
                 restarts_in_window=restarts,
                 delay=round(delay, 3),
             )
-        life.is_failing = is_failing
-        if cell.actor is not None and cell.retiring is None and not life.is_down:
+        spawn_state.is_failing = is_failing
+        if cell.actor is not None and cell.retiring is None and not spawn_state.is_down:
             self._lifecycle.supervisors.started(cell)  # the register has started it already
             return True
         cell.revive_at(monotonic() + delay)
@@ -77,13 +77,13 @@ class ChildSide:
         cell = cells.get(key)
         if cell is None:
             return None
-        life = life_of(cell)
-        if life.is_down and cell.actor is None:
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.is_down and cell.actor is None:
             cell.not_before = math.inf  # its restart does not come
         else:
             cell.retire("restarting")
             self._be_patient_with(cell)
-        while cells.get(key) is cell and not (life.is_down and cell.retiring is None):
+        while cells.get(key) is cell and not (spawn_state.is_down and cell.retiring is None):
             await self._host.next_retired()
         return cells.get(key) is cell or None
 
@@ -100,12 +100,12 @@ class ChildSide:
         if cell is None or cells.get(key) is not cell or cell.is_going:
             return None
         self._lifecycle.supervisors.adopt(cell)
-        life = life_of(cell)
-        if not life.is_down or cell.actor is not None:
+        spawn_state = require_spawn_state(cell)
+        if not spawn_state.is_down or cell.actor is not None:
             return "up"
         cell.not_before = math.inf
-        life.is_taken_over = True
-        return life.event
+        spawn_state.is_taken_over = True
+        return spawn_state.event
 
     async def _on_end(self, name: str, key: Any) -> bool:
         self.end(name, key)
@@ -114,9 +114,9 @@ class ChildSide:
     def end(self, name: str, key: Any) -> None:
         """Let an actor go that is down and is not started again."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is not None and cell.life is not None:
-            cell.life.is_over = True
-            cell.retire("ended" if life_of(cell).why == "ended" else "failed")
+        if cell is not None and cell.spawn_state is not None:
+            cell.spawn_state.is_over = True
+            cell.retire("ended" if require_spawn_state(cell).why == "ended" else "failed")
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
         """End an actor for good, and return when it has ended; a keyed one is deactivated. None if it is not here."""
@@ -130,7 +130,9 @@ class ChildSide:
         while kind.cells.get(key) is cell:
             await self._host.next_retired()
         await self._lifecycle.spawner.reported(name, key)
-        goes_on = cell.life is not None and cell.life.outlives_its_node and cell.retiring in ("leaving", FENCED)
+        goes_on = (
+            cell.spawn_state is not None and cell.spawn_state.outlives_its_node and cell.retiring in ("leaving", FENCED)
+        )
         return None if goes_on and reason != "leaving" else True  # then it is to be stopped where it is now
 
     def _be_patient_with(self, cell: Cell) -> None:
@@ -153,7 +155,7 @@ class ChildSide:
 
 def supervisor_of(cell: Cell) -> str | None:
     """Return the name of who supervises an actor; None for a keyed one, which has nobody."""
-    life = spawn_state_of(cell)
-    if life is None:
+    spawn_state = spawn_state_of(cell)
+    if spawn_state is None:
         return None
-    return "root" if life.parent is None or life.is_orphan else repr(life.parent)[5:-1]
+    return "root" if spawn_state.parent is None or spawn_state.is_orphan else repr(spawn_state.parent)[5:-1]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from ..registry.locator import Locator
 from ..registry.registry import Registry
 from .row_notes import RowNotes
-from .spawn_state import children_of, life_of
+from .spawn_state import children_of, require_spawn_state
 from .spawning import Spawner
 from .supervisor_side import SupervisorSide, leave_out
 from .watch_handover import WatchHandover
@@ -62,9 +62,9 @@ class Lifecycle:
         """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
         is_child = by is not None and by.children is not None and ref in by.children
         await self.spawner.stop(ref)
-        if is_child and by is not None and by.life is not None:
+        if is_child and by is not None and by.spawn_state is not None:
             leave_out(by, ref)  # a child that never started has not reported its end
-            await self.notes.write(life_of(by))
+            await self.notes.write(require_spawn_state(by))
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """Call `notice` with the reason when an actor ends; return a function that cancels the watch."""
@@ -82,7 +82,7 @@ class Lifecycle:
         """Begin to take over the running children of an earlier activation of this actor."""
         children = children_of(cell)
         if children is not None and children.is_listening:
-            self._host.background(self.supervisors.adopt_kin(cell, children))
+            self._host.background(self.supervisors.adopt_children(cell, children))
 
     def started(self, cell: Cell) -> None:
         """Report to its supervisor that a spawned actor is up."""
@@ -110,7 +110,7 @@ class Lifecycle:
 
     def removed(self, cell: Cell, reason: str) -> None:
         """Update the watches of and on an activation that was removed from this node."""
-        if cell.life is None:
+        if cell.spawn_state is None:
             self.watched.released(cell.kind.name, cell.key, reason)
         self.watchers.released(cell, reason)
 
@@ -122,6 +122,6 @@ class Lifecycle:
         """Fail the pending spawns that cannot complete because this node is leaving."""
         self.spawner.refuse_spawns()
 
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""
-        return self.spawner.has_heirs()
+        return self.spawner.has_successors()

@@ -24,20 +24,20 @@ class RowNotes:
     def __init__(self, host: Host, register: Registry) -> None:
         """Belong to one node."""
         self._host = host
-        self._register = register
+        self._registry = register
         self._writing: dict[RowId, asyncio.Task[None]] = {}
 
-    def note(self, life: SpawnState) -> None:
+    def note(self, spawn_state: SpawnState) -> None:
         """Have written what has changed, without waiting for it."""
-        if _is_behind(life):
-            self._host.background(self.write(life))
+        if _is_behind(spawn_state):
+            self._host.background(self.write(spawn_state))
 
-    async def write(self, life: SpawnState) -> None:
+    async def write(self, spawn_state: SpawnState) -> None:
         """Return when the keepers of an actor know what it has noted by now."""
-        while (row := _is_behind(life)) is not None:
+        while (row := _is_behind(spawn_state)) is not None:
             task = self._writing.get(row.id)
             if task is None:
-                task = self._writing[row.id] = self._host.background(self._write(life, row))
+                task = self._writing[row.id] = self._host.background(self._write(spawn_state, row))
             await asyncio.wait([task])
 
     async def settled(self, row_id: RowId) -> None:
@@ -46,17 +46,21 @@ class RowNotes:
         if task is not None:
             await asyncio.wait([task])
 
-    async def _write(self, life: SpawnState, row: Row) -> None:
-        notes, me = life.notes, self._register.me
+    async def _write(self, spawn_state: SpawnState, row: Row) -> None:
+        notes, me = spawn_state.notes, self._registry.me
         try:
             if me is not None:
-                await self._register.noted(row.id, me, notes)
+                await self._registry.noted(row.id, me, notes)
         finally:  # if it is no more of this run of the node, others know what it has noted
-            if life.row is not None:
-                life.row = replace(life.row, notes=notes)
+            if spawn_state.row is not None:
+                spawn_state.row = replace(spawn_state.row, notes=notes)
             del self._writing[row.id]
 
 
-def _is_behind(life: SpawnState) -> Row | None:
+def _is_behind(spawn_state: SpawnState) -> Row | None:
     """Return the row of an actor whose keepers do not know yet what it has noted."""
-    return life.row if life.outlives_its_node and life.row is not None and life.row.notes != life.notes else None
+    return (
+        spawn_state.row
+        if spawn_state.outlives_its_node and spawn_state.row is not None and spawn_state.row.notes != spawn_state.notes
+        else None
+    )

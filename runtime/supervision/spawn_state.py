@@ -78,15 +78,15 @@ class SpawnState:
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
 
 
-def life_of(cell: Cell) -> SpawnState:
+def require_spawn_state(cell: Cell) -> SpawnState:
     """Return the life of a spawned actor."""
-    assert isinstance(cell.life, SpawnState), "a keyed actor has no supervisor"
-    return cell.life
+    assert isinstance(cell.spawn_state, SpawnState), "a keyed actor has no supervisor"
+    return cell.spawn_state
 
 
 def spawn_state_of(cell: Cell | None) -> SpawnState | None:
     """Return the state of a spawned actor; None for a keyed actor, or without a cell."""
-    return None if cell is None else cast("SpawnState | None", cell.life)
+    return None if cell is None else cast("SpawnState | None", cell.spawn_state)
 
 
 def children_of(cell: Cell | None) -> Children | None:

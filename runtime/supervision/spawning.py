@@ -34,7 +34,7 @@ from ..activation.ownership import FENCED
 from ..registry.registry import placement_to_wire
 from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
-from .spawn_state import SpawnState, life_of, spawn_state_of
+from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
 AGAIN = 0.02
 """Seconds until a name is claimed again whose last bearer has just ended."""
@@ -89,7 +89,7 @@ class Spawner:
         await self._host.hosted(kind)
         key = _key_of(parent, name)
         ref = self._ref(kind, key, self._host.node_id)
-        had_it = parent is not None and parent.children is not None and ref in parent.children
+        was_child = parent is not None and parent.children is not None and ref in parent.children
         placement = on if on is not None else kind.actor.options.placement
         transaction = open_transaction()
         if transaction is not None and not isinstance(placement, Local):
@@ -97,7 +97,7 @@ class Spawner:
             args, kwargs = cast("tuple[Any, Any]", self._host.codec.copy((props.args, props.kwargs)))
             props = replace(props, args=args, kwargs=kwargs)
         self._take(parent, ref, restart, is_up=False, is_named=name is not None)
-        found = None if had_it else parent
+        found = None if was_child else parent
         begin = partial(self._begin, ref, props, restart, on, parent, found, is_named=name is not None)
         if transaction is not None:
             transaction.keep(partial(self._begin_kept, begin, ref), partial(self._gone, ref, found))
@@ -123,8 +123,8 @@ class Spawner:
             raise
         if where is None and parent is not None:
             self._lifecycle.supervisors.away(parent, ref)
-        if parent is not None and parent.life is not None:
-            await self._lifecycle.notes.write(life_of(parent))  # it may be left out no more
+        if parent is not None and parent.spawn_state is not None:
+            await self._lifecycle.notes.write(require_spawn_state(parent))  # it may be left out no more
         kind, key = self._host.kinds.named(ref._type_name), ref._key
         if where is not None and not is_new and parent is not None and await self._is_up(where, kind, key):
             family = self._lifecycle.supervisors.family_of(parent)
@@ -158,18 +158,18 @@ class Spawner:
         specs = specs_of(supervisor)
         kept = {cast("ActorRef", child): cast("ActorRef", child) for child in family}
         declared: list[tuple[ActorRef, Restart]] = []
-        life = spawn_state_of(parent)
-        if life is not None:
-            life.declared, life.is_declaring = frozenset(spec.name for spec in specs), True
+        spawn_state = spawn_state_of(parent)
+        if spawn_state is not None:
+            spawn_state.declared, spawn_state.is_declaring = frozenset(spec.name for spec in specs), True
         try:
             for spec in specs:
-                if life is None or spec.name not in (life.removed or ()):
+                if spawn_state is None or spec.name not in (spawn_state.removed or ()):
                     declared.append((await self._declared(parent, spec, kept), spec.restart))
             await self._lifecycle.supervisors.take_over(parent, family)
             self._lifecycle.supervisors.carry_out(parent, family, family.declare(declared, monotonic()))
         finally:
-            if life is not None:
-                life.is_declaring = False
+            if spawn_state is not None:
+                spawn_state.is_declaring = False
 
     async def _declared(self, parent: Cell, spec: ChildSpec, kept: dict[ActorRef, ActorRef]) -> ActorRef:
         kind = self._host.kinds.of(actor_type(spec.props.cls))
@@ -284,7 +284,7 @@ class Spawner:
 
     def _is_last(self) -> bool:
         """Whether this node leaves, and nobody is left to take what it has."""
-        return self._host.is_leaving and not self.has_heirs()
+        return self._host.is_leaving and not self.has_successors()
 
     def refuse_spawns(self) -> None:
         """Let nobody wait for an actor that cannot be started any more."""
@@ -319,7 +319,7 @@ class Spawner:
                 actor=parent.name,
                 node=self._host.node_id,
             )
-        if parent.life is not None and (removed := life_of(parent).removed):
+        if parent.spawn_state is not None and (removed := require_spawn_state(parent).removed):
             removed.discard(child_name(parent.me, ref))
         family.add(ref, restart, is_up=is_up, is_named=is_named)
 
@@ -338,7 +338,7 @@ class Spawner:
             where = self._host.kinds.owner(self._host.kinds.named(name), key, None)
             await self._system.call(where, "stop", name, key)
             return
-        where, last = self._registry.whereabouts.of(name, key, hint), None
+        where, last = self._registry.locations.of(name, key, hint), None
         while True:
             if where is None or where == last:
                 host, _ = await self._registry.find(name, key, or_end=True)
@@ -367,7 +367,7 @@ class Spawner:
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
         """Whether a spawned actor is on a member, as far as this node knows."""
-        return self._registry.whereabouts.of(ref._type_name, ref._key, ref._node or "") is not None
+        return self._registry.locations.of(ref._type_name, ref._key, ref._node or "") is not None
 
     # ---- where the actor lives ---------------------------------------------------------------------
 
@@ -381,12 +381,14 @@ class Spawner:
         kinds, key = self._host.kinds, (SPAWNED, row.id[1])
         kind = kinds.named(row.id[0])
         while (cell := kind.cells.get(key)) is not None and (
-            cell.life is None or (held := life_of(cell).row) is None or (cell.is_going and held.claim != row.claim)
+            cell.spawn_state is None
+            or (held := require_spawn_state(cell).row) is None
+            or (cell.is_going and held.claim != row.claim)
         ):
             await self._host.next_retired()  # the name is free once its last bearer has gone
         if cell is not None:
-            assert cell.life is not None, "a spawned actor has a life"
-            life_of(cell).row = row
+            assert cell.spawn_state is not None, "a spawned actor has a life"
+            require_spawn_state(cell).row = row
             return
         if self._ended.get(row.id) == row.claim:
             return  # its keepers will know in a moment
@@ -394,13 +396,13 @@ class Spawner:
         parent = None if row.parent is None else kinds.ref_by_name(*row.parent, None)
         if parent is not None and is_spawned(parent._key):
             parent = kinds.ref_by_name(parent._type_name, parent._key, self._host.node_id)
-        life = SpawnState(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
-        life.notes = row.notes
-        cell = self._start(kind, key, life)
+        spawn_state = SpawnState(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
+        spawn_state.notes = row.notes
+        cell = self._start(kind, key, spawn_state)
         self._lifecycle.watchers.resume(cell)
         for child in kin:
             if child.host is not None:
-                self._registry.whereabouts.learn(child.id[0], (SPAWNED, child.id[1]), child.host)
+                self._registry.locations.learn(child.id[0], (SPAWNED, child.id[1]), child.host)
         children = [(kinds.ref_by_name(c.id[0], (SPAWNED, c.id[1]), self._host.node_id), c.restart) for c in kin]
         if children:
             self._lifecycle.supervisors.take_kin(cell, children)
@@ -408,34 +410,34 @@ class Spawner:
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
         """Take new arguments for an actor that a supervisor has kept, and starts again."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.is_going or cell.life is None:
+        if cell is None or cell.is_going or cell.spawn_state is None:
             return False
-        if life_of(cell).is_down:
-            cell.life.args, cell.life.kwargs = tuple(args), kwargs
+        if require_spawn_state(cell).is_down:
+            cell.spawn_state.args, cell.spawn_state.kwargs = tuple(args), kwargs
         return True
 
     # ---- the end of a life -------------------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
         """The cell of a spawned actor is gone: it has ended for good, or goes on elsewhere."""
-        life, name, key = spawn_state_of(cell), cell.kind.name, cell.key
-        assert life is not None, "a keyed actor has no life of its own"
+        spawn_state, name, key = spawn_state_of(cell), cell.kind.name, cell.key
+        assert spawn_state is not None, "a keyed actor has no life of its own"
         me = self._registry.me
         self._router.routes.found(name, key)
-        if life.outlives_its_node and (reason == FENCED or (reason == "leaving" and self.has_heirs())):
+        if spawn_state.outlives_its_node and (reason == FENCED or (reason == "leaving" and self.has_successors())):
             if reason == "leaving" and me is not None:
-                assert life.row is not None, "who outlives its node has a row"
-                self._report(life.row, self._release(life.row, me))
+                assert spawn_state.row is not None, "who outlives its node has a row"
+                self._report(spawn_state.row, self._release(spawn_state.row, me))
             self._lifecycle.supervisors.gone_on(cell)
             self._lifecycle.watched.moved(name, key)
             return
-        if life.row is None:
-            self._registry.whereabouts.end(name, key)
+        if spawn_state.row is None:
+            self._registry.locations.end(name, key)
         told = self._lifecycle.supervisors.released(cell, reason)
         self._lifecycle.watched.ended(name, key, reason)
-        if life.row is not None and reason != FENCED and me is not None:
-            self._ended[life.row.id] = life.row.claim
-            self._report(life.row, self._end(life.row, me, reason, told))
+        if spawn_state.row is not None and reason != FENCED and me is not None:
+            self._ended[spawn_state.row.id] = spawn_state.row.claim
+            self._report(spawn_state.row, self._end(spawn_state.row, me, reason, told))
 
     async def _end(self, row: Row, me: Identity, reason: str, told: asyncio.Task[None] | None) -> None:
         await self._registry.ended(row.id, me, reason)
@@ -466,19 +468,19 @@ class Spawner:
     async def handed_over(self, seconds: float) -> None:
         """Wait until the actors and the rows of this node are elsewhere, for `seconds` at most: it leaves."""
         end = monotonic() + seconds
-        if not self.has_heirs():
+        if not self.has_successors():
             return
         if self._reports:
             await asyncio.wait(list(self._reports.values()), timeout=seconds)
         while not (self._registry.is_clear and self._lifecycle.locator.is_clear) and monotonic() < end:
             await self._host.wait_for_view(AGAIN)
 
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         """Whether there are others that may take what this node has."""
         here = self._host.node_id
         return any(member.id != here and not member.leaving for member in self._host.kinds.members.values())
 
-    def _start(self, kind: Kind, key: Any, life: SpawnState) -> Cell:
+    def _start(self, kind: Kind, key: Any, spawn_state: SpawnState) -> Cell:
         if not kind.is_here:
             raise Unreachable(
                 f"{display(kind.name, key)} cannot be started: node {self._host.node_id} {kind.why_not_here}",
@@ -487,10 +489,10 @@ class Spawner:
                 node=self._host.node_id,
             )
         cell = self._host.make_cell(kind, key)
-        cell.life = life
-        if life.parent is None:
-            self._lifecycle.supervisors.root.add(cell.me, life.restart)
-        cell.revive_at(math.inf if life.is_down else monotonic())
+        cell.spawn_state = spawn_state
+        if spawn_state.parent is None:
+            self._lifecycle.supervisors.root.add(cell.me, spawn_state.restart)
+        cell.revive_at(math.inf if spawn_state.is_down else monotonic())
         return cell
 
     async def _on_has(self, name: str, key: Any) -> bool | None:

@@ -34,7 +34,7 @@ from ..activation.ownership import PASSING
 from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
-from .spawn_state import children_of, life_of, spawn_state_of
+from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -88,9 +88,9 @@ class SupervisorSide:
 
     def started(self, cell: Cell) -> None:
         """A spawned actor has been made, and `on_start` has run."""
-        life = life_of(cell)
-        life.is_down = False
-        life.since = monotonic()
+        spawn_state = require_spawn_state(cell)
+        spawn_state.is_down = False
+        spawn_state.since = monotonic()
         self._report(cell, "up")
 
     def is_down(self, cell: Cell, event: str, why: str) -> None:
@@ -101,25 +101,25 @@ class SupervisorSide:
             event: ``failed``, ``ended`` (by itself), or ``halted`` (as its supervisor said).
             why: The reason for people.
         """
-        life = life_of(cell)
-        life.is_down = True
-        life.event = event
-        life.is_taken_over = False
+        spawn_state = require_spawn_state(cell)
+        spawn_state.is_down = True
+        spawn_state.event = event
+        spawn_state.is_taken_over = False
         cell.not_before = math.inf
         self._host.note_retired()
         if event != "halted":
-            life.why = why
+            spawn_state.why = why
             self._report(cell, event)
-        elif life.parent is not None and not self._lifecycle.spawner.is_elsewhere(life.parent):
+        elif spawn_state.parent is not None and not self._lifecycle.spawner.is_elsewhere(spawn_state.parent):
             self._report(cell, "known")  # who has halted it was lost, and may have no successor
 
     def gone_on(self, cell: Cell) -> None:
         """A spawned actor leaves this node, to go on elsewhere: a family here waits for it, as others' do."""
-        life = life_of(cell)
-        if life.parent is None or life.is_orphan:
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.parent is None or spawn_state.is_orphan:
             self._hear(None, self.root, cell.me, "gone", "")
             return
-        parent = self._host.kinds.named(life.parent._type_name).cells.get(life.parent._key)
+        parent = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
         if parent is not None and (family := children_of(parent)) is not None:
             if family.stopping == cell.me:
                 return  # it is answered for
@@ -130,24 +130,24 @@ class SupervisorSide:
         return self._report(cell, "gone", reason)
 
     def _report(self, cell: Cell, event: str, reason: str = "") -> asyncio.Task[None] | None:
-        life = life_of(cell)
-        if life.parent is None or life.is_orphan:
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.parent is None or spawn_state.is_orphan:
             self._hear(None, self.root, cell.me, event, reason)
             return None
-        if not self._is_here(life.parent):
-            return self._host.background(self._report_to(life.parent, cell, event, reason))
-        if not self._hear_at(life.parent, cell.me, event, reason):
+        if not self._is_here(spawn_state.parent):
+            return self._host.background(self._report_to(spawn_state.parent, cell, event, reason))
+        if not self._hear_at(spawn_state.parent, cell.me, event, reason):
             self._stand_in(cell, event)
-        above = self._host.kinds.named(life.parent._type_name).cells.get(life.parent._key)
-        if event != "gone" or above is None or above.life is None:
+        above = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
+        if event != "gone" or above is None or above.spawn_state is None:
             return None
-        return self._host.background(self._lifecycle.notes.write(life_of(above)))
+        return self._host.background(self._lifecycle.notes.write(require_spawn_state(above)))
 
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
-        life = life_of(cell)
+        spawn_state = require_spawn_state(cell)
 
         def is_void() -> bool:  # something newer has been said of it
-            return life.is_down if event == "up" else life.is_taken_over and event == life.event
+            return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
         known = await self._order(parent, "report", cell.me, event, reason, is_void=is_void)
         if not known and not is_void():
@@ -163,19 +163,19 @@ class SupervisorSide:
 
     def _stand_in(self, cell: Cell, event: str) -> None:
         """The supervisor of an actor is out of reach, or knows nothing of it: the root stands in."""
-        life = life_of(cell)
-        if life.is_orphan or event == "gone" or cell.kind.cells.get(cell.key) is not cell:
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.is_orphan or event == "gone" or cell.kind.cells.get(cell.key) is not cell:
             return
-        life.is_orphan = True
+        spawn_state.is_orphan = True
         self._host.log.warning("an actor's supervisor is gone: the root stands in", actor=cell.name)
-        self.root.add(cell.me, life.restart, is_up=event == "up")
+        self.root.add(cell.me, spawn_state.restart, is_up=event == "up")
         self._hear(None, self.root, cell.me, "failed" if event == "known" else event, "")
 
     def adopt(self, cell: Cell) -> bool:
         """A living actor was found by its name: its parent supervises it again. Return whether it is up."""
-        life = life_of(cell)
-        if life.is_orphan:
-            life.is_orphan = False
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.is_orphan:
+            spawn_state.is_orphan = False
             self.root.gone(cell.me)
         return cell.actor is not None
 
@@ -186,11 +186,11 @@ class SupervisorSide:
             return None  # it has gone on elsewhere
         where = self._host.kinds.members.get(child._node or "")
         if where is not None:  # else a view without its last place would have it taken for lost
-            self._registry.whereabouts.learn(child._type_name, child._key, where.identity)
+            self._registry.locations.learn(child._type_name, child._key, where.identity)
         knows = self._hear_at(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
         cell = self._host.kinds.named(name).cells.get(key)
-        if event == "gone" and cell is not None and cell.life is not None:
-            await self._lifecycle.notes.write(life_of(cell))
+        if event == "gone" and cell is not None and cell.spawn_state is not None:
+            await self._lifecycle.notes.write(require_spawn_state(cell))
         return knows
 
     def _hear_at(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
@@ -201,7 +201,9 @@ class SupervisorSide:
             if cell is None or not cell.kind.supervises:
                 return event == "gone"
             # It holds children before it knows them all; then it sees for itself whether they are up.
-            is_declaring = cell.actor is None or (cell.life is not None and life_of(cell).is_declaring)
+            is_declaring = cell.actor is None or (
+                cell.spawn_state is not None and require_spawn_state(cell).is_declaring
+            )
             return is_declaring or event in ("gone", "known")
         self._hear(cell, family, child, event, reason)
         return True
@@ -252,7 +254,7 @@ class SupervisorSide:
                     self._escalate(parent, cast("ActorRef", child), restarts)
                 case Ready():
                     assert parent is not None, "the root declares no children"
-                    if parent.life is not None and parent.kind.supervises:
+                    if parent.spawn_state is not None and parent.kind.supervises:
                         self.started(parent)
                 case Closed():
                     if family in self._closing:  # else nobody waits any more: the node stops
@@ -320,7 +322,7 @@ class SupervisorSide:
     def _new_family(self, parent: Cell, *, declares: bool) -> Children:
         return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
 
-    async def adopt_kin(self, parent: Cell, family: Children) -> None:
+    async def adopt_children(self, parent: Cell, family: Children) -> None:
         """Go on with the children that an actor has found at its start, and that it does not declare."""
         await self.take_over(parent, family)
         if family.is_listening:  # else the parent goes already
@@ -332,7 +334,7 @@ class SupervisorSide:
 
     async def _learn(self, parent: Cell, family: Children, child: ActorRef) -> None:
         while family.is_started(child):  # else it was lost meanwhile, and comes up by itself
-            where = self._registry.whereabouts.of(child._type_name, child._key, child._node or "")
+            where = self._registry.locations.of(child._type_name, child._key, child._node or "")
             try:
                 event = where and await self._system.call(where, "take_over", child._type_name, child._key)
             except CallError:
@@ -353,8 +355,8 @@ class SupervisorSide:
         if family is None:
             return
         is_kept = (
-            parent.life is not None
-            and not parent.life.is_over
+            parent.spawn_state is not None
+            and not parent.spawn_state.is_over
             and reason in PASSING
             and issubclass(parent.kind.actor.cls, Supervisor)
         )
@@ -379,27 +381,32 @@ class SupervisorSide:
 
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Whether an actor has a parent on this node, which stops it in its turn."""
-        parent = None if cell.life is None else cell.life.parent
+        parent = None if cell.spawn_state is None else cell.spawn_state.parent
         above = None if parent is None else self._host.kinds.named(parent._type_name).cells.get(parent._key)
         return above is not None and above.children is not None and cell.me in above.children
 
     def is_failing(self, cell: Cell, now: float) -> bool:
         """Whether an actor is past the root's intensity, and has not been up for long enough since."""
-        life = spawn_state_of(cell)
-        if life is None or not life.is_failing:
+        spawn_state = spawn_state_of(cell)
+        if spawn_state is None or not spawn_state.is_failing:
             return False
-        return life.is_down or now - life.since < self._root_strategy.within
+        return spawn_state.is_down or now - spawn_state.since < self._root_strategy.within
 
     def view_changed(self) -> None:
         """Say who was lost with its node, and see that nobody waits for orders from there."""
-        lost = self._registry.whereabouts.view_changed()
+        lost = self._registry.locations.view_changed()
         for cell in self._host.cells():
             for child in cell.children or ():
                 ref = cast("ActorRef", child)
                 if (ref._type_name, ref._key) in lost or not self._lifecycle.spawner.is_elsewhere(ref):
                     self.away(cell, ref)
-            life = spawn_state_of(cell)
-            if life is not None and life.is_down and life.parent is not None and not life.is_orphan:
+            spawn_state = spawn_state_of(cell)
+            if (
+                spawn_state is not None
+                and spawn_state.is_down
+                and spawn_state.parent is not None
+                and not spawn_state.is_orphan
+            ):
                 self._report(cell, "known")
 
     def away(self, parent: Cell, child: ActorRef) -> None:
@@ -420,5 +427,5 @@ class SupervisorSide:
 def leave_out(parent: Cell, child: ActorRef) -> None:
     """Remember that a child was stopped for good, whatever `children` says at the next start."""
     name = child_name(parent.me, child)
-    if parent.life is not None and name in life_of(parent).declared:
-        life_of(parent).removed = (life_of(parent).removed or set()) | {name}
+    if parent.spawn_state is not None and name in require_spawn_state(parent).declared:
+        require_spawn_state(parent).removed = (require_spawn_state(parent).removed or set()) | {name}

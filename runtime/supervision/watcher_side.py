@@ -31,7 +31,7 @@ from ...discovery.member import Identity, View
 from ..activation.envelope import Envelope
 from ..activation.ownership import FENCED
 from ..registry.registry import HasEnded
-from .spawn_state import life_of, spawn_state_of
+from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -120,15 +120,15 @@ class WatcherSide:
         number = self._by_watcher.get(watcher, {}).get((name, key))
         if number is None:
             await self._begin(self._add(Watch(target, watcher=watcher)))
-        life = spawn_state_of(cell)
-        if life is not None and (name, key) in self._by_watcher.get(watcher, {}):
-            life.watching = {**(life.watching or {}), (name, key): hint}
-            await self._lifecycle.notes.write(life)
+        spawn_state = spawn_state_of(cell)
+        if spawn_state is not None and (name, key) in self._by_watcher.get(watcher, {}):
+            spawn_state.watching = {**(spawn_state.watching or {}), (name, key): hint}
+            await self._lifecycle.notes.write(spawn_state)
 
     def resume(self, cell: Cell) -> None:
         """A spawned actor is started again here: it watches whom it has watched."""
-        assert cell.life is not None, "a keyed actor takes no notes"
-        for (name, key), hint in (life_of(cell).watching or {}).items():
+        assert cell.spawn_state is not None, "a keyed actor takes no notes"
+        for (name, key), hint in (require_spawn_state(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
             number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key)))
             self._seek(self._watches[number], number)
@@ -288,10 +288,10 @@ class WatcherSide:
 
     def _finish(self, cell: Cell, watch: Watch) -> None:
         """The watcher is being told: nobody tells it again."""
-        if cell.life is not None:
-            if (watching := life_of(cell).watching) is not None:
+        if cell.spawn_state is not None:
+            if (watching := require_spawn_state(cell).watching) is not None:
                 watching.pop(watch.target, None)
-                self._lifecycle.notes.note(life_of(cell))
+                self._lifecycle.notes.note(require_spawn_state(cell))
             return
         assert watch.watcher is not None, "code is called at once"
         told = watch.watcher, watch.target
@@ -309,7 +309,7 @@ class WatcherSide:
 
     def released(self, cell: Cell, reason: str) -> None:
         """An activation of this node has gone; a keyed watcher that is idle or moves watches on."""
-        if cell.life is None and reason not in ("stopped", "ended"):
+        if cell.spawn_state is None and reason not in ("stopped", "ended"):
             return
         for number in list(self._by_watcher.get((cell.kind.name, cell.key), {}).values()):
             if reason == FENCED:
@@ -438,5 +438,5 @@ class WatcherSide:
     async def handed_over(self, seconds: float) -> None:
         """Wait until the watches of keyed actors are with others, for `seconds` at most: this node leaves."""
         end = monotonic() + seconds
-        while self._handing and self._lifecycle.spawner.has_heirs() and (left := end - monotonic()) > 0:
+        while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, AGAIN))

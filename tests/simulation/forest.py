@@ -13,7 +13,7 @@ from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.registry.rows import RowId, Version, partition_of_path
 from ringcast.runtime.simulation import Simulation
 from ringcast.runtime.simulation.checks.checkers import Checker
-from ringcast.runtime.supervision.spawn_state import life_of
+from ringcast.runtime.supervision.spawn_state import require_spawn_state
 
 
 class Leaf(Actor):
@@ -95,7 +95,7 @@ class Forest(Checker):
 
     def activated(self, now: float, machine: str, run: int, cell: Cell) -> None:
         """An actor is made: nobody else may act for it, and its supervisor is there."""
-        if cell.life is None:
+        if cell.spawn_state is None:
             return
         self.started += 1
         view, node_id = self._views[machine, run]
@@ -108,8 +108,8 @@ class Forest(Checker):
             if place.is_up and has_lease and left > 0 and self._sim.lineage_of(other) == view.lineage:
                 self._object(now, f"{cell.name} is made on {machine}, and {other} has it and a lease for {left:.3f} s")
         places[machine, run] = Place(me.identity, machine)
-        above = life_of(cell).parent
-        if above is None or not is_spawned(above._key) or life_of(cell).is_orphan:
+        above = require_spawn_state(cell).parent
+        if above is None or not is_spawned(above._key) or require_spawn_state(cell).is_orphan:
             return
         if len(places) == 1:
             return  # it is declared, and its supervisor may be lost before it has said that this one may start
@@ -124,7 +124,9 @@ class Forest(Checker):
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
         """It is let go."""
-        place = self._places.get((cell.kind.name, cell.key[1]) if cell.life else ("", ""), {}).get((machine, run))
+        place = self._places.get((cell.kind.name, cell.key[1]) if cell.spawn_state else ("", ""), {}).get(
+            (machine, run)
+        )
         if place is not None:
             place.is_up = False
 
@@ -166,8 +168,8 @@ class Forest(Checker):
         """See that all keepers of each row have it, in one version that is none from before; else return who not."""
         nodes: dict[str, Any] = {node.id: node for node in self._sim.nodes.values()}
         for row_id in self.promised:
-            keepers = next(iter(nodes.values()))._parts.registry._keeper.copies.keepers(partition_of_path(row_id[1]))
-            rows = [nodes[keeper]._parts.registry._keeper.copies.row(row_id) for keeper in keepers]
+            keepers = next(iter(nodes.values()))._parts.registry._leader.copies.keepers(partition_of_path(row_id[1]))
+            rows = [nodes[keeper]._parts.registry._leader.copies.row(row_id) for keeper in keepers]
             versions = {row.version for row in rows if row is not None}
             if None in rows or len(versions) != 1 or rows[0].ended is not None:
                 return f"{row_id} has copies {rows}"

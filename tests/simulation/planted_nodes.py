@@ -57,7 +57,7 @@ def gate_before_batching(patch: Patch) -> None:
         if boot_time() < self.gate.until:
             reply(self, number, value)
         else:
-            self.fail(number, self.vigil.suppressed())
+            self.fail(number, self.lease_watch.suppressed())
 
     def flush(self: Link) -> None:
         out, self._out = self._out, []

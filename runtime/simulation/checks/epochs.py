@@ -90,7 +90,7 @@ class Epochs(Checker):
 
     def activated(self, now: float, machine: str, run: int, cell: Cell) -> None:
         """See that nobody else may act for the key."""
-        if cell.life is not None:
+        if cell.spawn_state is not None:
             return  # a spawned actor has its place in its name
         self.made += 1
         name = cell.kind.name.rpartition(":")[2]

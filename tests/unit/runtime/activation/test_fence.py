@@ -101,14 +101,14 @@ async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
     await eventually(lambda: gate._granted > 0)  # the membership has renewed the lease meanwhile
     assert not gate.is_open
     gates.let_go("gate")
-    await eventually(lambda: node._parts.vigil.is_waiting)
+    await eventually(lambda: node._parts.lease_watch.is_waiting)
     assert not running.done()
     node._cluster_events._fence(node._membership.me)
     error = await raised(running)
     assert isinstance(error, Unreachable)
     assert error.certainty is MAYBE_EXECUTED
     assert gate.is_open
-    assert node._parts.vigil.is_waiting is False
+    assert node._parts.lease_watch.is_waiting is False
 
 
 async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) -> None:
@@ -118,7 +118,7 @@ async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) 
     await gates.entered("gate")
     with no_lease(there.owner):
         gates.let_go("gate")
-        await eventually(lambda: there.owner._parts.vigil.is_waiting)
+        await eventually(lambda: there.owner._parts.lease_watch.is_waiting)
         fence(there.owner)
         error = await raised(running)
         assert isinstance(error, Unreachable)

@@ -121,7 +121,7 @@ async def test_an_answer_waits_for_the_lease(place: Place, size: int) -> None:
     await gates.entered("gate")
     with no_lease(place.owner):
         gates.let_go("gate")
-        await eventually(lambda: place.owner._parts.vigil.is_waiting)
+        await eventually(lambda: place.owner._parts.lease_watch.is_waiting)
         assert not running.done()
     assert await running == "x" * size
     assert place.owner.stats()["effects_suppressed"] == 0
@@ -147,7 +147,7 @@ async def test_a_stream_without_a_lease_waits_and_then_ends(place: Place) -> Non
         await gates.entered(key)
         with no_lease(place.owner):
             gates.let_go(key)
-            await eventually(lambda: place.owner._parts.vigil.is_waiting)
+            await eventually(lambda: place.owner._parts.lease_watch.is_waiting)
             if not is_back:
                 error = await raised(anext(items))
                 assert isinstance(error, Unreachable)
@@ -167,7 +167,7 @@ async def test_what_a_turn_asks_and_tells_elsewhere_does_not_leave(there: Place)
         await gates.entered(gate)
         with no_lease(owner):
             gates.let_go(gate)
-            await eventually(lambda: owner._parts.vigil.is_waiting)
+            await eventually(lambda: owner._parts.lease_watch.is_waiting)
             assert gates.seen == []
             if not is_back:
                 assert isinstance(await raised(running), Unreachable), "its own answer may not leave either"

@@ -76,7 +76,7 @@ async def test_a_key_waits_until_its_partition_is_open(here: Place) -> None:
     assert await here.node.ref(Guest, "h").hello() == "hello", "another partition is open"
     assert not any(asked.done() for asked in waiting)
     share.open = ALL
-    here.node._parts.tenancy.wake()
+    here.node._parts.ownership.wake()
     assert await asyncio.gather(*waiting) == ["hello"] * 3
 
 

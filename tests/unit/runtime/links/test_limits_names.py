@@ -117,9 +117,9 @@ async def test_labels_are_few_and_short() -> None:
 
 
 async def test_cancels_of_nothing_are_forgotten(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    from ringcast.runtime.routing import incoming as arrivals
+    from ringcast.runtime.routing import incoming
 
-    monkeypatch.setattr(arrivals, "CANCELLED_MAX", 100)
+    monkeypatch.setattr(incoming, "CANCELLED_MAX", 100)
     async with rogue(here.node) as peer:
         peer.define()
         for n in range(1000):
@@ -178,9 +178,9 @@ async def test_a_message_of_odd_parts_ends_the_connection_and_harms_no_actor(her
 
 
 async def test_nodes_that_are_made_up_are_few(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    from ringcast.runtime.routing import incoming as arrivals
+    from ringcast.runtime.routing import incoming
 
-    monkeypatch.setattr(arrivals, "STRANGERS_MAX", 5)
+    monkeypatch.setattr(incoming, "STRANGERS_MAX", 5)
     async with rogue(here.node) as peer:
         peer.define()
         for n in range(20):

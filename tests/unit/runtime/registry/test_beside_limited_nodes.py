@@ -81,7 +81,7 @@ async def test_members_spawn_beside_a_limited_node_that_was_there_first(tmp_path
             assert await own.say() == 5
             refused = await raised(edge.spawn(props(Job, 1), name="more"))
             assert "the credential of node edge is limited" in str(refused)
-            assert not any(copy.rows for copy in edge._parts.registry._keeper.copies.copies.values())
+            assert not any(copy.rows for copy in edge._parts.registry._leader.copies.copies.values())
             began = time.monotonic()
         assert time.monotonic() - began < 3, "a member that leaves waits for no limited node"
         assert await spawned(edge, "b") == [*range(COUNT)], "alone, it goes by its own word"

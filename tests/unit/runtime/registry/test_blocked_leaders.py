@@ -45,7 +45,7 @@ def near(c: Cluster, node: ClusterNode) -> Near:
 
 
 def workers(c: Cluster) -> list[str]:
-    return [cell.key[1] for node in c.running for cell in node.node._host.cells() if cell.life is not None]
+    return [cell.key[1] for node in c.running for cell in node.node._host.cells() if cell.spawn_state is not None]
 
 
 @simulated

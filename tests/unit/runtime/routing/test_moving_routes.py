@@ -73,7 +73,7 @@ async def test_a_message_to_the_wrong_node_is_sent_on() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number, "astray"]
-        one._parts.arrivals.message(None, kind, message, frame)
+        one._parts.incoming.message(None, kind, message, frame)
         await eventually(lambda: one.stats()["forwarded"] == 1)
         async with asyncio.timeout(5):
             while not (notes := await ref.notes()):
@@ -86,7 +86,7 @@ async def test_a_message_that_is_sent_on_for_ever_is_refused() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         meta: list[Any] = [["round and round"], {}, None, None, wire.MAX_HOPS]
-        one._parts.arrivals.message(None, kind, message, [wire.TELL_X, message.number, key, one.view.number, meta])
+        one._parts.incoming.message(None, kind, message, [wire.TELL_X, message.number, key, one.view.number, meta])
         letter = next(iter(one.dead_letters))
         assert letter.method == "note"
         assert f"sent on {wire.MAX_HOPS} times" in letter.reason
@@ -98,7 +98,7 @@ async def test_a_message_waits_for_the_view_that_its_sender_has_seen() -> None:
         key, ref = await owned_by(two, one)
         kind, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number + 1, "early"]
-        one._parts.arrivals.message(None, kind, message, frame)
+        one._parts.incoming.message(None, kind, message, frame)
         assert one.stats()["forwarded"] == 0, "it is held"
         await two.leave()  # the view that makes this node the owner
         assert await ref.notes() == ["early"]
@@ -118,7 +118,7 @@ async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) 
         two._router.calls[999] = asked
         meta: list[Any] = [["x" * size], {}, [], None, two.id, 1, None]
         note = kind.actor.messages["repeat"]
-        one._parts.arrivals.message(
+        one._parts.incoming.message(
             None, kind, note, [wire.REQUEST_X, 999, note.number, key, 5000, one.view.number, meta]
         )
         async with asyncio.timeout(5):
@@ -135,14 +135,14 @@ async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> N
         link = two._parts.peers.link("a node that is no member")
         meta: list[Any] = [["second"], {}, [], None, one.id, 1, None]
         frame, buffers = link.pack_parts([wire.REQUEST_X, number, message.number, key, 5000, 1, meta])
-        two._parts.arrivals.undeliverable(Parcel(message, 0, frame, buffers, None), "it is gone")
+        two._parts.incoming.undeliverable(Parcel(message, 0, frame, buffers, None), "it is gone")
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
         told: list[Any] = [wire.TELL_X, message.number, key, 1, [["told"], {}, None, None, 1]]
-        two._parts.arrivals.undeliverable(Parcel(message, 0, *link.pack_parts(told), None), "it is gone")
+        two._parts.incoming.undeliverable(Parcel(message, 0, *link.pack_parts(told), None), "it is gone")
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", "it is gone")]
 
 

@@ -84,8 +84,8 @@ async def test_a_database_that_is_away_for_half_a_minute_ends_no_permanent_actor
 
 def up(c: Any) -> list[str]:
     """Return the paths of the spawned actors that are up on any node."""
-    cells = [cell for node in c.running for cell in node.node._host.cells() if cell.life is not None]
-    return sorted(cell.key[1] for cell in cells if cell.actor is not None and not cell.life.is_down)
+    cells = [cell for node in c.running for cell in node.node._host.cells() if cell.spawn_state is not None]
+    return sorted(cell.key[1] for cell in cells if cell.actor is not None and not cell.spawn_state.is_down)
 
 
 @simulated
@@ -99,5 +99,5 @@ async def test_labels_that_nobody_offers_are_waited_for() -> None:
         assert "carries the labels {'gpu': '1'}" in reasons[0]
         late = await c.sim.start("late", labels={"gpu": "1"})
         assert await using(ref, timeout=10.0).read() == "row"
-        assert [cell.key[1] for cell in late._host.cells() if cell.life is not None] == ["/gpu"]
+        assert [cell.key[1] for cell in late._host.cells() if cell.spawn_state is not None] == ["/gpu"]
         await c.sim.stop("late")

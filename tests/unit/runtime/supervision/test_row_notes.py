@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, ChildSpec, Node, Supervisor, props
-from ringcast.runtime.supervision.spawn_state import life_of
+from ringcast.runtime.supervision.spawn_state import require_spawn_state
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 
@@ -88,6 +88,6 @@ async def test_names_that_are_not_declared_are_not_remembered() -> None:
             await tree.add_child(ChildSpec(props(Leaf), name=f"extra-{number}"))
             assert await tree.remove_child(f"extra-{number}")
         cell = node_of(c, tree).node._host.kinds.named(tree._type_name).cells[tree._key]
-        assert cell.life is not None
-        assert life_of(cell).notes.removed == ()
+        assert cell.spawn_state is not None
+        assert require_spawn_state(cell).notes.removed == ()
         assert await tree.names() == list("abcdef")

@@ -610,7 +610,7 @@ async def test_a_child_is_left_running_when_the_node_of_its_parent_is_lost() -> 
         gates.seen.clear()
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
-        (cell,) = [cell for cell in b._host.cells() if cell.life is not None]  # pyright: ignore[reportPrivateUsage]
+        (cell,) = [cell for cell in b._host.cells() if cell.spawn_state is not None]  # pyright: ignore[reportPrivateUsage]
         assert _shown(cell, cast(Any, cell.host.lifecycle))["supervisor"] == "root"
         assert await parent.hire("c") == child
         assert str(_shown(cell, cast(Any, cell.host.lifecycle))["supervisor"]).endswith(f"Placer[{key}]")

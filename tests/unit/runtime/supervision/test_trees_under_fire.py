@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import Actor, CallError, ChildSpec, OneForAll, OneForOne, RestForOne, Supervisor, props, tell, using
 from ringcast.actors.placement import Near
-from ringcast.runtime.supervision.spawn_state import life_of
+from ringcast.runtime.supervision.spawn_state import require_spawn_state
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 
@@ -106,7 +106,9 @@ def near(c: Cluster, *numbers: int) -> list[Any]:
 def up(c: Cluster) -> list[str]:
     """Return the paths of the spawned actors that are up, one for each activation."""
     cells = [cell for node in c.running for cell in node.node._host.cells() if cell.actor is not None]
-    return sorted(cell.key[1] for cell in cells if cell.life is not None and not life_of(cell).is_down)
+    return sorted(
+        cell.key[1] for cell in cells if cell.spawn_state is not None and not require_spawn_state(cell).is_down
+    )
 
 
 async def appear(c: Cluster, paths: Sequence[str]) -> None:
@@ -137,7 +139,7 @@ async def on_fire(count: int) -> AsyncIterator[Cluster]:
 def activations(c: Cluster) -> dict[str, tuple[int, str]]:
     """Return the epoch of each spawned actor, and what its last failure was, by its path."""
     cells = [cell for node in c.running for cell in node.node._host.cells()]
-    return {cell.key[1]: (cell.epoch, life_of(cell).why) for cell in cells if cell.life is not None}
+    return {cell.key[1]: (cell.epoch, require_spawn_state(cell).why) for cell in cells if cell.spawn_state is not None}
 
 
 MOMENTS = [*(number / 2000 for number in range(12)), 0.01, 0.03, 0.06, 0.12]
