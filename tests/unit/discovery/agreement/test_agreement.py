@@ -356,9 +356,9 @@ def test_applicants_are_answered_until_they_are_in() -> None:
 
 
 def test_a_newer_run_is_proof_that_the_older_one_is_over() -> None:
-    for due in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Hello(replace(B, incarnation=9), "", True)):
+    for sent in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Hello(replace(B, incarnation=9), "", True)):
         bench = member(B, C)
-        bench.hear(replace(B, incarnation=9), due)
+        bench.hear(replace(B, incarnation=9), sent)
         assert list(bench.core.death_proofs.proven) == [B.identity]
     stranger = replace(B, incarnation=9, key=b"other")
     bench = member(B, C)
@@ -398,7 +398,7 @@ def test_its_record_is_applied_for_until_the_view_shows_it() -> None:
     assert ("b:1", Apply(X, 5, mine, CHARTER)) in words
     assert ("c:1", Apply(X, 5, mine, CHARTER)) in words
     bench.hear(B, Decided(X, (view(6, mine, B, C),)))
-    assert [due for _, due in bench.told(2.0) if isinstance(due, Apply)] == []
+    assert [sent for _, sent in bench.told(2.0) if isinstance(sent, Apply)] == []
 
 
 # Leaving
@@ -428,7 +428,7 @@ def test_those_who_release_are_left_out_at_once() -> None:
     assert bench.said(C, Release(X, 5)) == []
     assert bench.core.excused == {C.identity}
     assert bench.said(C, Renew(X, 5, 2)) == [("c:1", NotRenewed(X, 5, Denial.RELEASED))]
-    assert any(isinstance(due, Prepare) for _, due in bench.told(2 * LOCAL.settle_departure))
+    assert any(isinstance(sent, Prepare) for _, sent in bench.told(2 * LOCAL.settle_departure))
     assert bench.said(D, Release(X, 4)) == [("d:1", Decided(X, (view(5, ME, B, C),)))]
     effects = bench.hear(B, Decided(X, (view(6, ME, B, replace(C, leaving=True)), view(7, ME, B))))
     assert Notify(MemberLeft(replace(C, leaving=True))) in effects
@@ -459,8 +459,8 @@ def test_a_refused_connection_is_proof_when_nobody_objects() -> None:
     assert Check("c:1") in bench.run(0)
     accused = bench.core.refused("c:1", bench.now)
     assert accused == [Send("b:1", Proof(X, C.identity)), Send("c:1", Proof(X, C.identity))]
-    words = [due for _, due in bench.told(0.2) if isinstance(due, Prepare)]
-    assert {due.dead for due in words} == {(C.identity,)}
+    words = [sent for _, sent in bench.told(0.2) if isinstance(sent, Prepare)]
+    assert {sent.dead for sent in words} == {(C.identity,)}
     assert Bench().core.refused("c:1", NOW) == []
     assert bench.core.answered("b:1", B.identity, bench.now) == []
 
@@ -498,14 +498,14 @@ def test_a_ballot_waits_for_the_answer_of_its_dead() -> None:
     bench = member(B, C)
     bench.core.death_proofs.connected(C.identity, "c:1")
     bench.hear(B, request)
-    assert [due for _, due in bench.told(LOCAL.probe_timeout + 0.01) if isinstance(due, Promised)] != []
+    assert [sent for _, sent in bench.told(LOCAL.probe_timeout + 0.01) if isinstance(sent, Promised)] != []
     assert list(bench.core.death_proofs.proven) == [C.identity]
 
 
 def test_an_objection_withdraws_the_proof() -> None:
     bench = member(B, C)
     bench.core.death_proofs.replaced(C.identity, bench.now)
-    [ballot] = {due.ballot for _, due in bench.told(LOCAL.settle_departure + 0.01) if isinstance(due, Prepare)}
+    [ballot] = {sent.ballot for _, sent in bench.told(LOCAL.settle_departure + 0.01) if isinstance(sent, Prepare)}
     bench.hear(B, Nack(X, 6, ballot, None, (C.identity,)))
     assert bench.core.death_proofs.proven == {}
 
@@ -638,7 +638,7 @@ def test_of_the_same_lineage_the_one_behind_catches_up() -> None:
 def test_strangers_are_told_of_the_lineage() -> None:
     bench = member(B, C)
     bench.believe(claim(B), claim(C), claim(D), claim(Member("e", "e:1"), Status.DEAD))
-    meets = {address for address, due in bench.told(1.0) if isinstance(due, Meet)}
+    meets = {address for address, sent in bench.told(1.0) if isinstance(sent, Meet)}
     assert meets == {"d:1"}
 
 
