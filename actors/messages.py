@@ -19,7 +19,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 HOOKS = frozenset({"on_start", "on_stop", "on_terminated"})
 """Methods that the runtime calls; they are not messages."""
 
-LONGEST = 366 * 24 * 3600.0
+TIMEOUT_MAX = 366 * 24 * 3600.0
 """The maximum timeout in seconds. Longer ones, including infinity, are clamped so that they fit on the wire."""
 
 _numbers = itertools.count(1)
@@ -123,7 +123,7 @@ def handler(
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
     if expose not in (None, True, False):
         raise TypeError(f"@handler(expose={expose!r}): give True or False, or leave it to the class")
-    limit = None if timeout is None else min(timeout, LONGEST)
+    limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
     options = HandlerOptions(limit, read_only, reentrant, cancellable, expose)
 
     def mark(function: F) -> F:

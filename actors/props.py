@@ -32,7 +32,7 @@ def require_concrete(cls: type) -> None:
     """
     if inspect.isabstract(cls):
         missing = ", ".join(sorted(getattr(cls, "__abstractmethods__", ())))
-        raise TypeError(f"{cls.__qualname__} cannot be made: it leaves {missing} open; implement it in a subclass")
+        raise TypeError(f"{cls.__qualname__} is abstract: implement {missing} in a subclass")
 
 
 def props(cls: Callable[P, A], /, *args: P.args, **kwargs: P.kwargs) -> Props[A]:

@@ -16,7 +16,7 @@ from ringcast.errors import ConfigError, NotAMessage
 from ringcast.values import dataclass
 
 from .actor import Actor, ActorType, unknown_message
-from .messages import LONGEST, Message, is_timeout
+from .messages import TIMEOUT_MAX, Message, is_timeout
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
 
@@ -259,7 +259,7 @@ def require_ref(value: object, verb: str) -> ActorRef:
 
 
 def checked_timeout(timeout: float | None) -> float | None:
-    """Validate a timeout in seconds and clamp it to `LONGEST`.
+    """Validate a timeout in seconds and clamp it to `TIMEOUT_MAX`.
 
     Raises:
         ConfigError: If `timeout` is neither a positive number nor None.
@@ -268,7 +268,7 @@ def checked_timeout(timeout: float | None) -> float | None:
         return None
     if not is_timeout(timeout):
         raise ConfigError(f"timeout={timeout!r}: give a positive number of seconds, or None for the default")
-    return min(timeout, LONGEST)
+    return min(timeout, TIMEOUT_MAX)
 
 
 def child_name(parent: ActorRef, child: ActorRef) -> str:

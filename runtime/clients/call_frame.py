@@ -22,7 +22,7 @@ from ...discovery.partitions.ring import check_key
 from ..codec.extensions import Code
 
 if TYPE_CHECKING:
-    from ..codec.codec import FrameUnpacker
+    from ..codec.unpacker import FrameUnpacker
 
 TEXT_MAX = 500
 """Characters of a node's id, or of an idempotency key."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
@@ -26,12 +26,43 @@ BlockEncoder = Callable[[memoryview], object]
 """Takes C-contiguous memory of format ``B``; returns its bytes, or a placeholder if it is sent out of band."""
 
 
+OUT_OF_BAND = 65536
+"""Buffers of at least this many bytes are sent out of band. For smaller ones, a copy costs less than a write."""
+
 EMPTY_ITEMS_MAX = 65536
 """Maximum length of an array of zero-size items, which the message size does not limit."""
 
+_SCALARS = frozenset({type(None), bool, int, float, str})
 _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 
 BUFFER_CODES = frozenset({Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})
+
+
+def has_large_buffer(frame: object) -> bool:
+    """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
+    if not isinstance(frame, list | tuple):
+        return True
+    for item in cast("Sequence[object]", frame):
+        kind = type(item)
+        if kind in _SCALARS:
+            continue
+        if kind is dict:
+            inner: Iterable[object] = cast("dict[object, object]", item).values()
+        else:
+            inner = cast("Sequence[object]", item) if kind is list or kind is tuple else (item,)
+        for part in inner:
+            if type(part) not in _SCALARS and _size(part) >= OUT_OF_BAND:
+                return True
+    return False
+
+
+def _size(value: object) -> int:
+    if isinstance(value, bytes | bytearray):
+        return len(value)
+    if not hasattr(type(value), "nbytes"):  # check the class, because a ref treats any attribute as a message
+        return 0
+    size: object = cast("Any", value).nbytes  # a memoryview or numpy array
+    return size if isinstance(size, int) else 0
 
 
 def take_apart_buffer(cls: type, bulk: BlockEncoder) -> TakeApart | None:

@@ -22,10 +22,10 @@ from __future__ import annotations
 
 import operator
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
 import msgpack
 
@@ -35,7 +35,14 @@ from ...actors.naming import find_class, travels_by_value, wire_name
 from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from . import extensions, pickles
 from .bounds import Bounds
-from .buffers import BUFFER_CODES, put_together_buffer, put_together_bytes, take_apart_buffer
+from .buffers import (
+    BUFFER_CODES,
+    OUT_OF_BAND,
+    has_large_buffer,
+    put_together_buffer,
+    put_together_bytes,
+    take_apart_buffer,
+)
 from .classes import ClassResolver
 from .constructors import construct_error, construct_record
 from .decoded_size import weigh
@@ -43,13 +50,11 @@ from .exceptions import put_together_error, take_apart_error
 from .explain import ACTOR_REFUSED, TOO_DEEP, explain, is_deeper_than
 from .extensions import Code, TakeApart
 from .records import RECORD_CODES, is_frozen_record, put_together_record, take_apart_record
+from .unpacker import FrameUnpacker, may_declare_long_list
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _Packer, _Unpacker, _ExtType = _msgpack.Packer, _msgpack.Unpacker, _msgpack.ExtType
 _packb, _unpackb = _msgpack.packb, _msgpack.unpackb
-
-OUT_OF_BAND = 65536
-"""Buffers of at least this many bytes are sent out of band. For smaller ones, a copy costs less than a write."""
 
 MAX_DEPTH = 100
 """Maximum nesting of extensions. Each level uses stack at both ends: 40 kB in msgpack's decoder."""
@@ -72,42 +77,18 @@ _REMAINING_DEPTH_MAX = 511
 _READ_SIZE = 1 << 14
 """Initial buffer size of an unpacker in bytes; msgpack's default is 1 MiB."""
 
-_ARRAY_16, _ARRAY_32 = b"\xdc", b"\xdd"
-"""The msgpack markers of lists that declare more than 15 elements."""
-
 _NESTED_FACTOR, _NESTED_BYTES = 8, 1 << 20
 """Nested extension payloads may total `_NESTED_FACTOR` times the outermost payload, plus `_NESTED_BYTES`."""
 
 _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _NOT_PLAIN = frozenset({list, dict, bytearray, memoryview})
 _NUMBERS = frozenset({type(None), bool, int, float})
-_SCALARS = _NUMBERS | {str}
-_IMMUTABLE = _SCALARS | {complex, bytes, uuid.UUID, Decimal, date, timedelta}
+_IMMUTABLE = _NUMBERS | {str, complex, bytes, uuid.UUID, Decimal, date, timedelta}
 
 Buffer = bytes | bytearray | memoryview
 
 MEMBERS = Bounds()
 """The decoding limits for cluster members."""
-
-
-class FrameUnpacker(Protocol):
-    """The methods of msgpack's streaming Unpacker that links use."""
-
-    def feed(self, next_bytes: Buffer) -> None:
-        """Append received bytes."""
-        ...
-
-    def unpack(self) -> Any:
-        """Return the next object."""
-        ...
-
-    def tell(self) -> int:
-        """Return how many bytes have been decoded."""
-        ...
-
-    def __iter__(self) -> Iterator[Any]:
-        """Yield the objects that have been received entirely."""
-        ...
 
 
 class Codec:
@@ -362,7 +343,7 @@ class Codec:
         bounds = self._bounds
         if bounds.levels < LEVELS:
             check_msgpack(data, max(bounds.levels - self._decode_depth, 0))
-        elif len(data) > SMALL and claims_much(data):
+        elif len(data) > SMALL and may_declare_long_list(data):
             check_msgpack(data)
         limit = bounds.decoded_bytes
         if limit is None or self._decode_depth or len(data) * EXPANSION <= limit:
@@ -608,39 +589,6 @@ class Codec:
         if not self._allow_pickle:
             raise CodecError("a pickled value was received, but this node does not allow pickle")
         return pickles.loads(data, self._ref_from_wire)
-
-
-def claims_much(data: bytes | memoryview) -> bool:
-    """Return whether `data` may declare a long list and so needs `check_msgpack`. False positives are possible."""
-    raw = data if isinstance(data, bytes) else bytes(data)
-    return _ARRAY_32 in raw or _ARRAY_16 in raw
-
-
-def has_large_buffer(frame: object) -> bool:
-    """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
-    if not isinstance(frame, list | tuple):
-        return True
-    for item in cast("Sequence[object]", frame):
-        kind = type(item)
-        if kind in _SCALARS:
-            continue
-        if kind is dict:
-            inner: Iterable[object] = cast("dict[object, object]", item).values()
-        else:
-            inner = cast("Sequence[object]", item) if kind is list or kind is tuple else (item,)
-        for part in inner:
-            if type(part) not in _SCALARS and _size(part) >= OUT_OF_BAND:
-                return True
-    return False
-
-
-def _size(value: object) -> int:
-    if isinstance(value, bytes | bytearray):
-        return len(value)
-    if not hasattr(type(value), "nbytes"):  # check the class, because a ref treats any attribute as a message
-        return 0
-    size: object = cast("Any", value).nbytes  # a memoryview or numpy array
-    return size if isinstance(size, int) else 0
 
 
 def _buffer_reader(code: int) -> Callable[[Any], object]:

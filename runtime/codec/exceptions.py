@@ -70,7 +70,7 @@ def error_to_wire(error: BaseException, node: str, codec: Serializer, *, has_tra
         has_traceback: Whether to include the traceback, which takes a millisecond or more to format.
     """
     body: bytes | None = None
-    if not steers(error):
+    if not is_control_flow(error):
         with contextlib.suppress(CodecError):
             body = codec.pack(error)
     cls = type(error)
@@ -92,12 +92,12 @@ def error_from_wire(wire: list[Any], codec: Serializer) -> BaseException:
     if body is not None:
         with contextlib.suppress(CodecError):
             error = codec.unpack(body)
-    if not isinstance(error, BaseException) or steers(error):
+    if not isinstance(error, BaseException) or is_control_flow(error):
         error = RemoteError(str(type_name), str(message), str(remote))
     return _attach_traceback(error, str(remote))
 
 
-def steers(error: BaseException) -> bool:
+def is_control_flow(error: BaseException) -> bool:
     """Return whether raising `error` would affect the control flow of the caller's task or process."""
     return isinstance(error, _CONTROL_FLOW) or (
         isinstance(error, BaseExceptionGroup) and not isinstance(error, ExceptionGroup)

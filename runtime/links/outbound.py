@@ -17,7 +17,8 @@ from ringcast.errors import NOT_SENT, CallError, CodecError
 
 from ...actors.messages import Message
 from ...discovery.lease_gate import boot_time
-from ..codec.codec import OUT_OF_BAND, Codec
+from ..codec.buffers import OUT_OF_BAND
+from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
 from ..flow.in_flight import Account
 from ..transport import frames as wire

@@ -29,7 +29,7 @@ from ringcast.errors import (
     RingcastError,
 )
 
-from ...actors.messages import LONGEST, Message
+from ...actors.messages import TIMEOUT_MAX, Message
 from ...actors.ref import ActorRef, display
 from ...actors.turn import CHAIN, DEADLINE, TRACE, ChainEntry, Turn, new_chain, running_turn
 from ..activation.cell import NOT_NOW, SUSPENDED
@@ -37,7 +37,7 @@ from ..activation.context import open_transaction
 from ..activation.envelope import Envelope
 from ..activation.ownership import check_run
 from ..activation.streams import StreamDeadline
-from ..codec.exceptions import error_from_wire, error_to_wire, steers
+from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
 from ..links.calls import PLAIN, SCALARS, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
@@ -85,7 +85,7 @@ class Router:
         self.gate = gate
         self.lease_watch = lease_watch
         self.loop: asyncio.AbstractEventLoop
-        self.ask_timeout = ask_timeout = min(ask_timeout, LONGEST)
+        self.ask_timeout = ask_timeout = min(ask_timeout, TIMEOUT_MAX)
         self.copy_local = copy_local
         self.host: Host
         # Not from 0: an answer to an earlier run of this node, by way of others, must not be taken for one to this.
@@ -621,7 +621,7 @@ class Router:
 
     def localize(self, error: BaseException) -> BaseException:
         """Return an error as a caller on this node sees it: as if it had travelled."""
-        if (error.__traceback__ is None or not self.copy_local) and not steers(error):
+        if (error.__traceback__ is None or not self.copy_local) and not is_control_flow(error):
             return error
         codec = self.host.codec
         return error_from_wire(error_to_wire(error, self.node_id, codec), codec)

@@ -26,7 +26,7 @@ from ...discovery.msgpack_check import SMALL, check_msgpack
 from ...security.identity import Identity
 from ...security.trust import explained
 from ...security.tunnel import Tunnel
-from ..codec.codec import FrameUnpacker, claims_much
+from ..codec.unpacker import FrameUnpacker, may_declare_long_list
 from ..flow.in_flight import SMALL_BATCH
 from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, MAX_HELLO, PIECE_BIT, PIECE_BYTES, PIECE_HEAD, hello_of
 from .large_messages import LargeIncoming, LargeOutgoing
@@ -269,7 +269,7 @@ class Connection(asyncio.Protocol):
                 self.batch_bytes = size
                 link.receive(frames)
                 return
-            if claims_much(batch):
+            if may_declare_long_list(batch):
                 check_msgpack(batch)
             unpacker = self.unpacker
             assert unpacker is not None

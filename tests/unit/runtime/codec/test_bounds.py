@@ -286,8 +286,10 @@ def test_numbers_that_arithmetic_chokes_on_do_not_travel() -> None:
 # ---- classes and modules ---------------------------------------------------------------------------
 
 
-# Enough members to exceed COMBINATIONS_MAX: Python 3.11.2 caches only combinations of known members.
-Flags = enum.Flag("Flags", "A B C D E F G H I J K L M N", boundary=enum.KEEP)
+class Flags(enum.Flag, boundary=enum.KEEP):
+    """Has enough members to exceed `COMBINATIONS_MAX` on Python 3.11.2, which caches no unknown bits."""
+
+    A, B, C, D, E, F, G, H, J, K, L, M, N, P = (1 << bit for bit in range(14))
 
 
 @dataclass

@@ -34,7 +34,8 @@ from ringcast.actors.context import Context
 from ringcast.actors.naming import wire_name
 from ringcast.errors import CodecError
 from ringcast.runtime.codec import codec as codec_module
-from ringcast.runtime.codec.codec import MAX_DEPTH, OUT_OF_BAND, Codec
+from ringcast.runtime.codec.buffers import OUT_OF_BAND
+from ringcast.runtime.codec.codec import MAX_DEPTH, Codec
 from ringcast.runtime.codec.extensions import Code
 
 ROOT = pathlib.Path(__file__).resolve().parents[4]

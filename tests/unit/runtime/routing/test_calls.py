@@ -450,7 +450,7 @@ async def test_no_name_of_a_verbs_own_is_taken(place: Place) -> None:
 
 
 async def test_an_abstract_class_has_no_refs(here: Place) -> None:
-    with pytest.raises(TypeError, match="Open cannot be made: it leaves later open"):
+    with pytest.raises(TypeError, match="Open is abstract: implement later"):
         here.node.ref(Open, 1)  # type: ignore[type-abstract]
 
 
