@@ -1,1 +1,1 @@
-"""Processes that are no members: the client's side, and the gateway's side."""
+"""Calls from processes outside the cluster: the client, and the gateway that serves it on a node."""

@@ -1,8 +1,7 @@
-"""The frames of a client, as hostile bytes: what they may hold, and the call that one stands for.
+"""Decoding and validation of a client's frames, which are untrusted input.
 
-They are decoded by an unpacker of their own that builds short flat lists, text, numbers, bytes and the
-few extensions of which keys are made, and nothing else. What the application sends is in them as sealed
-bytes.
+A restricted decoder builds only short lists, strings, numbers, bytes and the extension types used in actor keys. The
+application's arguments stay sealed as bytes.
 """
 
 from __future__ import annotations
@@ -25,28 +24,28 @@ if TYPE_CHECKING:
     from ..codec.unpacker import FrameUnpacker
 
 TEXT_MAX = 500
-"""Characters of a node's id, or of an idempotency key."""
+"""Maximum characters in a node id or an idempotency key."""
 KEY_MAX = 1024
-"""Bytes of an actor's key."""
+"""Maximum size of an actor key in bytes."""
 KEY_DEPTH = 8
-"""Tuples inside one another in a key."""
+"""Maximum nesting of tuples in a key."""
 LIST_MAX = 64
-"""Elements of a list, such as a tuple of a key, or the lengths of the parts of a large message."""
+"""Maximum elements in a list, such as a key tuple or the part lengths of a large message."""
 TTL_MAX_MS = 366 * 24 * 3600 * 1000
 
 
 @dataclass(frozen=True, slots=True)
 class CallFrame:
-    """One call of a client.
+    """A validated CALL frame.
 
     Attributes:
-        number: The client's number for it; 0 for a told message.
-        class_name: The actor's class, by its name on the wire.
-        method: The message.
+        number: The client's number for the call; 0 for a tell.
+        class_name: The wire name of the actor's class.
+        method: The method's name.
         key: The actor's key.
         node: For a spawned actor, the node where it runs.
-        ttl_ms: Its limit; None for a told message without one.
-        sealed: The arguments.
+        ttl_ms: The timeout in milliseconds; None for a tell without one.
+        sealed: The packed arguments.
         idempotency_key: See `using`.
     """
 
@@ -60,16 +59,16 @@ class CallFrame:
     idempotency_key: str | None
 
     def __str__(self) -> str:
-        """Return what errors call it."""
+        """Return the actor and method, for error messages."""
         return f"{display(self.class_name, self.key)}.{self.method}"
 
     @classmethod
     def checked(cls, parts: list[Any]) -> CallFrame:
-        """Return the call that the parts of a CALL stand for.
+        """Validate the fields of a CALL frame and return the call.
 
         Raises:
-            CodecError: If they are none.
-            TypeError: If the key can be no key.
+            CodecError: If the fields are malformed.
+            TypeError: If the key has an unsupported type.
         """
         match parts:
             case [
@@ -83,7 +82,7 @@ class CallFrame:
                 None | str() as once,
             ] if (
                 0 <= number < 1 << 63
-                and max(len(class_name), len(method)) <= NAME_MAX  # else the owner cannot even speak of it
+                and max(len(class_name), len(method)) <= NAME_MAX  # longer names cannot be sent between nodes
                 and max(len(node or ""), len(once or "")) <= TEXT_MAX
                 and (number == 0 if ttl_ms is None else 0 < ttl_ms <= TTL_MAX_MS)
                 and is_spawned(key) == (node is not None)
@@ -93,7 +92,7 @@ class CallFrame:
                     return cls(number, class_name, method, key, node, ttl_ms, sealed, once)
             case _:
                 pass
-        raise CodecError(f"a call that is none: {parts!r:.100}")
+        raise CodecError(f"malformed CALL frame: {parts!r:.100}")
 
 
 def _size_of(key: object) -> int:
@@ -109,7 +108,7 @@ def _size_of(key: object) -> int:
 
 
 def unpacker(max_bytes: int, buffers: Sequence[bytes] = ()) -> FrameUnpacker:
-    """Return what decodes a client's frames; `buffers` came beside the frame."""
+    """Return a restricted decoder for client frames. `buffers` are a large message's out-of-band buffers."""
     return cast(
         "FrameUnpacker",
         cast(Any, msgpack).Unpacker(
@@ -125,10 +124,10 @@ def unpacker(max_bytes: int, buffers: Sequence[bytes] = ()) -> FrameUnpacker:
 
 
 def frame_of(head: bytes, buffers: Sequence[bytes]) -> list[Any]:
-    """Return the frame of a large message.
+    """Decode the frame of a large message.
 
     Raises:
-        ValueError: If it is none, or more than one.
+        ValueError: If `head` is not exactly one frame.
     """
     found = unpacker(len(head) + 1, buffers)
     found.feed(head)
@@ -139,11 +138,11 @@ def frame_of(head: bytes, buffers: Sequence[bytes]) -> list[Any]:
 
 
 def _reader(depth: int, buffers: Sequence[bytes]) -> Callable[[int, bytes], object]:
-    """Return what puts together the extensions that stand so deep in a key."""
+    """Return the msgpack extension hook for nesting level `depth` of a key."""
 
     def read(code: int, data: bytes) -> object:
         if depth == KEY_DEPTH:
-            raise CodecError("a key of tuples too deep inside one another")
+            raise CodecError("the tuples of an actor key are nested too deeply")
         inner = _reader(depth + 1, ())
         parts: Any = cast(Any, msgpack).unpackb(data, ext_hook=inner, max_array_len=LIST_MAX, max_map_len=0)
         match code, parts:
@@ -156,6 +155,6 @@ def _reader(depth: int, buffers: Sequence[bytes]) -> Callable[[int, bytes], obje
             case Code.BYTES_APART, int() if 0 <= parts < len(buffers):
                 return buffers[parts]
             case _:
-                raise CodecError(f"extension {code} has no place in a client's frame")
+                raise CodecError(f"extension {code} is not allowed in a client's frame")
 
     return read

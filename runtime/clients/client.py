@@ -1,9 +1,8 @@
-"""`Client`: calls from a process that is no member of the cluster.
+"""`Client`: calls actors from a process that is not a cluster member.
 
-A client takes no part: it hosts nothing, hears no gossip, sends and takes no pickles. It holds one
-connection to one node, and its refs are those of a node: the same router packs its calls, waits for
-answers, keeps limits and streams. All that differs is that every route leads to the one node that is
-connected (`uplink`), and that calls are named and sealed, as `wire` says.
+A client hosts no actors, receives no gossip, and never sends or accepts pickles. It uses the same refs and router as a
+node for packing, replies, timeouts and streams. There are two differences: every route leads to the one connected node
+(see `uplink`), and calls carry full names and sealed arguments (see `transport.frames`).
 """
 
 from __future__ import annotations
@@ -56,10 +55,10 @@ DEAD_LETTERS_KEPT = 100
 
 
 class Client:
-    """Calls actors of a cluster from outside: ``async with Client(["host:7400"], credential="web.credential")``.
+    """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
-        dead_letters: Told messages that were lost after a node had accepted them, as far as that is known.
+        dead_letters: Tells that are known to have been lost after a node accepted them.
     """
 
     def __init__(
@@ -73,23 +72,22 @@ class Client:
         connect_timeout: float = 10.0,
         max_message_bytes: int = 16 << 20,
     ) -> None:
-        """Describe a client; it connects with `start`, or by ``async with``.
+        """Configure a client. Connect it with `start` or ``async with``.
 
         Args:
-            nodes: Addresses of nodes, ``"host:port"``, and sources of such, `Seeds` or `Dns`. One is connected;
-                when its connection ends, another.
-            credential: What ``ringcast secret issue --role client`` has made: the path of its file, which is
-                read again when it changes. Without one, the client issues itself a credential from the cluster's
-                secret, which it finds as a node would: for processes that may have it, such as those of the same
-                user on the same machine.
-            cluster: The cluster's name; default is the credential's.
-            secret: The cluster's secret, where there is no credential: a file's path, or the secret's bytes.
-            ask_timeout: Seconds that an ask may take that says nothing else.
-            connect_timeout: Seconds within which `start` has to find a node.
-            max_message_bytes: The largest message; nodes have a limit of their own, and the lower one holds.
+            nodes: Node addresses (``"host:port"``) or address sources (`Seeds`, `Dns`). The client connects to one
+                node, and to another when that connection ends.
+            credential: The path of a file from ``ringcast secret issue --role client``, reloaded when it changes. By
+                default the client finds the cluster secret as a node would and issues its own credential. This suits
+                processes trusted with the secret, such as the same user's on the same machine.
+            cluster: The cluster's name. Defaults to the name in the credential.
+            secret: The cluster secret as a path or bytes, instead of a credential.
+            ask_timeout: Default timeout of an ask, in seconds.
+            connect_timeout: Seconds that `start` may take to connect.
+            max_message_bytes: Maximum message size. The node's limit applies if it is lower.
 
         Raises:
-            ConfigError: If an option is wrong, or a credential or secret cannot be used.
+            ConfigError: If an option is invalid, or the credential or secret cannot be used.
         """
         for name, value in (("ask_timeout", ask_timeout), ("connect_timeout", connect_timeout)):
             if isinstance(value, bool) or not isinstance(value, (int, float)) or not value > 0:
@@ -141,11 +139,11 @@ class Client:
         notify_after_fork(self)
 
     async def start(self) -> None:
-        """Connect; return when a node is there.
+        """Connect to a node.
 
         Raises:
-            Unreachable: If none has answered within `connect_timeout`; says why each has not.
-            HandshakeRefused: If all that answered refuse this client, or are refused by it.
+            Unreachable: If no node answers within `connect_timeout`. The message gives each address's error.
+            HandshakeRefused: If the handshake is refused, by either side, with every node that answers.
         """
         if self._state != "new":
             raise ConfigError(f"client {self.name} is {self._state}: a client starts once, make a new one")
@@ -174,8 +172,8 @@ class Client:
             raise
 
     async def close(self) -> None:
-        """Disconnect, any number of times; calls that still wait fail."""
-        if self._state == "inherited":  # it is the parent's, and goes on there
+        """Disconnect and fail the pending calls. Safe to call more than once."""
+        if self._state == "inherited":  # the parent process still uses the connection
             return
         was, self._state = self._state, "closed"
         if was == "running":
@@ -185,7 +183,7 @@ class Client:
             await self._host.stop_background()
 
     def forked(self) -> None:
-        """This is a forked child: leave the connection to the parent, and refuse to be used."""
+        """Disable the client in a forked child, leaving the connection to the parent."""
         if self._state != "running":
             return
         self._state = "inherited"
@@ -193,7 +191,7 @@ class Client:
             f"client {self.name} was connected by process {self._process}, and process {os.getpid()} was forked from "
             f"that: make a new Client here"
         )
-        self._router.routes.version += 1  # so that all refs ask whether it is connected
+        self._router.routes.version += 1  # invalidate cached routes, so every ref sees `stopped`
         gateway: GatewayLink | None = vars(self._uplink).get("gateway")
         connection = None if gateway is None else gateway.connection
         transport = None if connection is None else connection.transport
@@ -212,12 +210,12 @@ class Client:
         await self.close()
 
     def __repr__(self) -> str:
-        """Show who it is, and whether a node is connected."""
+        """Show the client's name and connection state."""
         return f"<Client {self.name}, {f'connected to node {self.node}' if self.node else self._state}>"
 
     @property
     def node(self) -> str | None:
-        """The id of the node that is connected; None while none is."""
+        """The id of the connected node, or None while disconnected."""
         return self._uplink.node
 
     @overload
@@ -225,15 +223,15 @@ class Client:
     @overload
     def ref(self, cls: str, key: Any) -> Any: ...
     def ref(self, cls: type[A] | str, key: Any) -> A | Any:
-        """Return the ref of a keyed actor, typed as its class.
+        """Return a ref to a keyed actor, typed as its class.
 
         Args:
-            cls: The actor class; or its name on the wire, such as ``"shop.carts:Cart"``, where it cannot be
-                imported: then any method is taken for a message, and none for a stream.
+            cls: The actor class, or its wire name (``"shop.carts:Cart"``) if it cannot be imported. With a name, every
+                method is treated as a plain message, never as a stream.
             key: A str, int, bytes, UUID, or a tuple of these.
 
         Raises:
-            TypeError: If `cls` is no actor class, needs arguments, or the key is of another type.
+            TypeError: If `cls` is not an actor class or needs arguments, or the key has an unsupported type.
         """
         if isinstance(cls, str):
             check_key(key)
@@ -248,18 +246,18 @@ def _many(nodes: object) -> Sequence[object]:
 
 
 def _raise_refusal(uplink: Uplink) -> None:
-    """Raise why nobody takes this client, if that will not change: all who answered refuse it.
+    """Fail early if all addresses were tried and every node that answered refused the handshake.
 
     Raises:
-        HandshakeRefused: Saying why for each address.
+        HandshakeRefused: With the reason for each address.
     """
     answered = [error for error in uplink.troubles.values() if not isinstance(error, (OSError, Unreachable))]
     if answered and not uplink.gateway.is_up and len(uplink.troubles) == len(uplink.addresses):
-        raise HandshakeRefused(f"no node takes this client: {uplink.explain()}")
+        raise HandshakeRefused(f"no node accepts this client: {uplink.explain()}")
 
 
 class _Kinds(Kinds):
-    """The actor classes of a client: all belong to whichever node is connected."""
+    """A client's table of actor classes, in which the gateway owns every actor."""
 
     def __init__(self, me: str, router: Router) -> None:
         super().__init__(me, router, False)
@@ -270,7 +268,7 @@ class _Kinds(Kinds):
 
 
 class _Router(Router):
-    """The router of a client: its calls are named and sealed."""
+    """A client's router, which sends calls with full names and sealed arguments."""
 
     def __init__(self, me: str, ask_timeout: float) -> None:
         gate = Gate()
@@ -278,7 +276,7 @@ class _Router(Router):
         super().__init__(me, ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES, gate, LeaseWatch(me, gate, math.inf))
 
     def aim(self, ref: ActorRef, message: Message) -> Route:
-        """See `Router.aim`; a client that was closed is no node."""
+        """See `Router.aim`. Raise `NodeStopped` if the client is not running."""
         if self.stopped is not None:
             raise NodeStopped(self.stopped, certainty=NOT_SENT, method=message.name)
         return super().aim(ref, message)
@@ -290,7 +288,7 @@ class _Router(Router):
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
-        """Send a told message; see `Caller.tell`."""
+        """Send a tell; see `Caller.tell`."""
         return self._tell(ref, self._route(ref, message), message, args, kwargs)
 
     def _route(self, ref: ActorRef, message: Message) -> Route:
@@ -306,7 +304,7 @@ class _Router(Router):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Parcel:
-        """Return the CALL that stands for a REQUEST, a REQUEST_X or a TELL_X."""
+        """Convert a REQUEST, REQUEST_X or TELL_X frame into a packed CALL."""
         link, code = route.link, head[0]
         assert link is not None
         ttl = head[4][2] if code == wire.TELL_X else head[4]
@@ -320,9 +318,9 @@ class _Router(Router):
         return Parcel(message, number, frame, buffers, None)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """Refuse: what a node does for its members is not open to clients.
+        """Refuse, because only cluster members can watch actors.
 
         Raises:
             NotAllowed: Always.
         """
-        raise NotAllowed(f"{ref!r} cannot be watched by a client: that is for members; ask one of your actors to tell")
+        raise NotAllowed(f"{ref!r} cannot be watched by a client: watch it from an actor on a cluster member")

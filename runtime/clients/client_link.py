@@ -86,7 +86,7 @@ class ClientLink(Link):
         """Whether reading is paused."""
         self._end: asyncio.TimerHandle | None = None
         """The timer that dismisses the client or closes the connection."""
-        self._farewell = "it has said goodbye"
+        self._farewell = "the client closed the connection"
         self._closes: str | None = None
         """The reason for a close that is deferred until the queued frames are written."""
         self._has_left = False
@@ -179,7 +179,7 @@ class ClientLink(Link):
         if isinstance(sealed, bytes):
             self.spend(len(sealed) * PER_BYTE)
 
-    # ---- calls under way -----------------------------------------------------------------------------
+    # ---- pending calls -------------------------------------------------------------------------------
 
     def over(self, call: Relayed) -> None:
         """Release the resources of a call that has ended."""
@@ -235,7 +235,7 @@ class ClientLink(Link):
     def _expect(self, frame: list[Any]) -> None:
         """Prepare for a large call, unless the client is far over its budget."""
         if self.budget.bytes > 2 * self.gateway.config.client_in_flight_bytes:
-            raise CodecError("it was asked to hold its messages back, and sends large ones")
+            raise CodecError("the client keeps sending large messages after it was asked to hold back")
         _, number, lengths = frame
         if self.connection is not None:
             self.connection.expect(number, lengths)
@@ -256,7 +256,7 @@ class ClientLink(Link):
                 self.received += 1
                 self._take(self._pending.popleft())
         except (CodecError, ValueError, TypeError, LookupError, ArithmeticError) as error:
-            connection.abort(f"it sent what is no frame: {error!r:.1000}")
+            connection.abort(f"no frame could be decoded from the client's data: {error!r:.1000}")
             return False
         if self._pending or self._weighing is not None:
             return True
@@ -315,7 +315,7 @@ class ClientLink(Link):
             case [wire.HOLD, *_]:
                 pass  # answers are not held back
             case _:
-                raise CodecError(f"a client has no business with {frame!r:.100}")
+                raise CodecError(f"unexpected frame from a client: {frame!r:.100}")
 
     def _weigh(self, frame: CallFrame) -> Generator[None, None, None]:
         """Estimate the decoded size of large arguments step by step, then make or refuse the call."""
@@ -351,7 +351,7 @@ class ClientLink(Link):
         """Relay a call if it is admitted. `seconds` is the estimated decoding time at the actor's owner."""
         asked = frame.number
         if asked in self._asked:
-            raise CodecError(f"call {asked} was made before, and is not over")
+            raise CodecError(f"call number {asked} is already in use")
         try:
             message = self._admitted(frame)
             route = self._router.routes.to(frame.class_name, frame.key, frame.node)

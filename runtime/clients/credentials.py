@@ -1,9 +1,8 @@
-"""What a client presents: a credential from a file, one that it was given, or one that it makes itself.
+"""A client's credential: read from a file, passed in, or issued from the cluster secret.
 
-A file is read again when it has changed, so a credential that is issued anew in the same place is used
-from the next connection on. Whoever has the cluster's secret needs no file: a client without a
-credential looks for the secret where a node would, and issues itself a short-lived one. What nodes say
-of the authorities to believe is kept for as long as the client lives.
+A file is reloaded when it changes, so the next connection uses a renewed credential. A client without a credential
+finds the secret as a node would, and issues itself a short-lived one. Certificate authorities announced by nodes are
+trusted until the credential changes.
 """
 
 from __future__ import annotations
@@ -31,12 +30,12 @@ __all__ = ["OWN_NAME", "ClientCredentials"]
 OWN_NAME = "local"
 """The name of a client that issues itself a credential."""
 OWN_TTL = 3600.0
-"""Seconds for which such a credential is valid; a new one is made when half of that is over."""
+"""Lifetime of a self-issued credential in seconds. It is renewed at half this age."""
 
 
 class _Origin(Protocol):
     def credential(self, now: float) -> Credential:
-        """Return the credential to present; the same object while it is the same. Raises ConfigError."""
+        """Return the current credential, as the same object until it changes. May raise `ConfigError`."""
         ...
 
 
@@ -59,7 +58,7 @@ class _File:
             found = os.stat(self._path)
             seen: object = (found.st_mtime_ns, found.st_size, found.st_ino)
         except (OSError, ValueError):
-            seen = None  # reading says what is wrong
+            seen = None  # `Credential.read` reports the error
         if self._credential is None or seen != self._seen:
             self._seen, self._credential = seen, Credential.read(self._path)
         return self._credential
@@ -78,9 +77,9 @@ class _Issued:
     def credential(self, now: float) -> Credential:
         made, written = self._credential, self._written
         if self._path is not None:
-            with contextlib.suppress(OSError):  # reading says what is wrong, when it has to be read
+            with contextlib.suppress(OSError):  # the next `Secret.read` reports the error
                 written = os.stat(self._path).st_mtime_ns
-        if made is None or made.until - now < OWN_TTL / 2 or written != self._written:  # its key may be dropped
+        if made is None or made.until - now < OWN_TTL / 2 or written != self._written:  # the key may be gone
             self._written = written
             if self._path is not None:
                 secret = Secret.read(self._path)
@@ -91,10 +90,10 @@ class _Issued:
 
 
 class ClientCredentials:
-    """The credential of one client, and whom it believes.
+    """A client's credential and the certificate authorities that it trusts.
 
     Attributes:
-        cluster: The name of the cluster for which the credential is.
+        cluster: The name of the cluster that the credential is for.
     """
 
     def __init__(
@@ -104,10 +103,10 @@ class ClientCredentials:
         cluster: str | None,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """Read what is given, or find the secret; `clock` tells seconds since 1970.
+        """Load the credential, or find the secret. `clock` returns Unix time.
 
         Raises:
-            ConfigError: If something is there that cannot be used.
+            ConfigError: If the credential or secret cannot be used.
         """
         take_secret()
         self._clock = clock
@@ -134,23 +133,23 @@ class ClientCredentials:
         self.cluster = identity.cluster
 
     def credential(self) -> Credential:
-        """Return the credential to present now.
+        """Return the current credential.
 
         Raises:
-            ConfigError: If its file cannot be used any more.
+            ConfigError: If its file is no longer usable.
         """
         now = self._clock()
         found = self._origin.credential(now)
-        if found is not self._read:  # a file that was written anew knows best whom to believe
+        if found is not self._read:  # a new credential's authorities replace the learned ones
             self._read, self._nodes, self._context = found, None, None
         return found if self._nodes is None else found.learned(self._nodes)
 
     def dialling(self) -> ssl.SSLContext:
-        """Return the context with which to dial a node.
+        """Return the TLS context for connecting to a node.
 
         Raises:
-            ConfigError: If the credential's file cannot be used any more.
-            HandshakeRefused: If the credential has expired; says when.
+            ConfigError: If the credential's file is no longer usable.
+            HandshakeRefused: If the credential has expired.
         """
         credential = self.credential()
         if credential.until <= self._clock():
@@ -164,10 +163,10 @@ class ClientCredentials:
         return self._context
 
     def learn(self, nodes: bytes) -> None:
-        """Believe these authorities for nodes (PEM) from now on, as a node that is believed has said.
+        """Trust the node certificate authorities (PEM) that a trusted node has announced.
 
         Raises:
-            ValueError: If they are none.
+            ValueError: If `nodes` does not hold valid certificates.
         """
         self.credential().learned(nodes)
         if nodes != self._nodes:

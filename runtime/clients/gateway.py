@@ -1,16 +1,14 @@
-"""The gateway: a node's side of its clients, which are no members.
+"""The gateway: accepts and closes the client connections of a node.
 
-A client holds one connection to one node, and that node asks in its place (`clientlink`). So the client
-knows one node, and owners know members only; they are told for whom a call is made, and seal what they
-answer (`behalf`).
+A client connects to one node, which makes calls on its behalf (see `client_link`). Actor owners therefore talk only to
+members. They learn which client a call is for, and seal their replies (see `links.sealed_calls`).
 
-Here connections are taken and ended. Whoever comes proves by TLS to hold a credential: a certificate of
-the cluster's authority for clients. The connection ends when the credential does: when the certificate's
-time is over, or when the key of the secret that signed it is dropped. Clients that stay are told of new
-authorities, so that they know the nodes they dial next.
+A client authenticates over TLS with a certificate from the cluster's client authority. Its connection ends when the
+certificate expires or its signing key is dropped from the secret. Connected clients are sent new authorities, so that
+they can verify the next node they connect to.
 
-A client whose credential was renewed dials anew, and loses nothing: in its hello it names the connections on which
-answers are due, by the pledges that it was given there, and these last as long as its new certificate.
+A client with a renewed credential reconnects without losing calls. Its hello lists the renewal tokens of the
+connections with pending replies, and those stay open until the new certificate expires.
 """
 
 from __future__ import annotations
@@ -52,11 +50,11 @@ if TYPE_CHECKING:
     from ..routing.router import Router
 
 ROUTES_MAX = 8192
-"""Routes that are kept for clients; those in use count, too."""
+"""Maximum routes cached for clients, including those in use."""
 
 
 class Gateway:
-    """The clients of one node."""
+    """Serves the clients of one node."""
 
     def __init__(
         self,
@@ -69,7 +67,7 @@ class Gateway:
         guard: Guard,
         seals: Seals,
     ) -> None:
-        """Use the node's parts; `codec` packs what clients get, without pickle."""
+        """Create the gateway from the node's parts. `codec` encodes for clients and must not use pickle."""
         self.trust = trust
         self.config = config
         self.codec = codec
@@ -81,7 +79,7 @@ class Gateway:
         self.links: set[ClientLink] = set()
         self.pace = Pace()
         self.calls = 0
-        """Those that clients have made or told, refused ones, too."""
+        """Total asks and tells received from clients, including refused ones."""
         self._budgets: dict[str, Budget] = {}
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
@@ -92,7 +90,7 @@ class Gateway:
         self.log = get_logger("ringcast").bind(node=trust.node_id)
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts, by name."""
+        """Return the gateway's counters by name."""
         return {
             "clients": len(self.links),
             "client_calls_pending": sum(len(link.under_way) for link in self.links),
@@ -103,10 +101,10 @@ class Gateway:
     # ---- connections -------------------------------------------------------------------------------
 
     async def accept(self, sock: socket.socket) -> None:
-        """Take a connection whose preamble was read."""
+        """Run the handshake on a socket whose preamble has been read."""
         context = self.trust.serving(CLIENTS)
         if context is None:
-            self.log.warning("refused a client: with tls=False nobody can tell who it is")
+            self.log.warning("refused a client: clients cannot be authenticated with tls=False")
             sock.close()
             return
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -133,7 +131,7 @@ class Gateway:
         try:
             connection.identity = identity = self.trust.peer(tls, CLIENTS)
             self._check_room(identity)
-            if time() >= identity.until:  # OpenSSL takes the second in which it ends, too
+            if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
             self._turn_away(connection, error)
@@ -161,13 +159,13 @@ class Gateway:
     def _greeted(self, connection: Connection, hello: dict[str, Any]) -> None:
         identity, transport = connection.identity, connection.transport
         assert transport is not None
-        if identity is None or connection not in self._greeting:  # it was turned away, and speaks on
+        if identity is None or connection not in self._greeting:  # already refused, but still sending
             connection.close()
             return
         try:
             check_protocol(hello, f"client {identity.name}", f"node {self.trust.node_id}")
             self._check_room(identity)
-            if time() >= identity.until:  # OpenSSL takes the second in which it ends, too
+            if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
             self._turn_away(connection, error)
@@ -197,7 +195,7 @@ class Gateway:
         self.log.info("client connected", client=str(identity), clients=len(self.links))
 
     def _renew(self, pledges: object, client: Identity, end: float) -> None:
-        """Let a client have the answers that are due on its earlier connections, as far as it still may."""
+        """Extend a client's earlier connections, and authorize their pending calls against the new credential."""
         if not isinstance(pledges, list):
             return
         for link in list(self.links):
@@ -213,16 +211,16 @@ class Gateway:
             link.down(connection, why)
 
     def gone(self, link: ClientLink, why: str) -> None:
-        """A client's connection has ended."""
+        """Forget a client connection that has ended."""
         self.links.discard(link)
         self._forget_budgets()
         self._gone.set()
         self.log.info("client disconnected", client=str(link.client), reason=why, clients=len(self.links))
 
-    # ---- change ----------------------------------------------------------------------------------
+    # ---- trust, budgets and shutdown -------------------------------------------------------------
 
     def trust_changed(self) -> None:
-        """The secret was read anew: close whom it does not accept any more, tell the others of authorities."""
+        """Apply a reloaded secret: dismiss clients that are no longer trusted, and send the rest new authorities."""
         authorities = self.trust.node_authorities
         is_new, self._authorities = authorities != self._authorities, authorities
         for link in list(self.links):
@@ -232,7 +230,7 @@ class Gateway:
                 link.send_frame([wire.AUTHORITIES, authorities])
 
     def budget_of(self, client: Identity) -> Budget:
-        """Return what counts for clients of one name; it is kept until none is connected, and none owes time."""
+        """Return the budget for the client's name. It is kept while it has connections, calls or used time."""
         self._forget_budgets()
         return self._budgets.setdefault(client.name, Budget(self.config.client_share))
 
@@ -242,12 +240,12 @@ class Gateway:
             del self._budgets[name]
 
     def review(self) -> None:
-        """A client has made a call, which may lose its right before it ends."""
+        """Start rechecking the authorization of pending calls periodically, if the node has an `authorize` hook."""
         if self._review is not None:
             self._review.begin()
 
     def _ask_again(self) -> Iterator[bool]:
-        """Ask again about what clients have under way here; see `Review`."""
+        """Recheck the authorization of each pending call; see `Review`."""
         for link in list(self.links):
             for call in list(link.under_way):
                 if call in link.under_way:
@@ -255,7 +253,7 @@ class Gateway:
                 yield True
 
     def _ask_about(self, link: ClientLink, call: Relayed) -> None:
-        """End a call that its client may not make any more."""
+        """Cancel a call if its client is no longer authorized to make it."""
         route, method = call.route, call.message.name
         error = refusal(self.guard, link.client, route.kind.name, route.key, method)
         if error is not None:
@@ -265,7 +263,7 @@ class Gateway:
             link.withdraw(call, error)
 
     def route_used(self, route: Route) -> None:
-        """Note which routes clients use; the one that was not used for longest is forgotten when they are many."""
+        """Mark a route as used, and evict the least recently used one above `ROUTES_MAX`."""
         routes = self._routes
         routes.pop(route, None)
         routes[route] = None
@@ -276,7 +274,7 @@ class Gateway:
                 routes[oldest] = None
 
     async def leave(self, seconds: float) -> None:
-        """Send all clients elsewhere; return when they have their answers, or after so many seconds."""
+        """Dismiss all clients, and wait up to `seconds` for them to receive their replies."""
         self._is_leaving = True
         for link in list(self.links):
             link.dismiss(f"node {self.trust.node_id} leaves its cluster", seconds)
@@ -287,7 +285,7 @@ class Gateway:
                     await self._gone.wait()
 
     def stop(self) -> None:
-        """Close what is still there."""
+        """Close all remaining connections."""
         for connection in list(self._greeting):
             connection.abort("the node has left")
         for link in list(self.links):
@@ -300,7 +298,7 @@ _DROPPED = (
 
 
 def _end_of(tls: ssl.SSLObject) -> float:
-    """Return when the peer's certificate ends, in seconds since 1970."""
+    """Return the Unix time at which the peer's certificate expires."""
     certificate = tls.getpeercert()
     assert certificate
     return ssl.cert_time_to_seconds(str(certificate["notAfter"]))

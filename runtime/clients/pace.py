@@ -1,20 +1,19 @@
-"""The pace of a gateway: all clients together get a slice of each tick of the loop.
+"""Fair scheduling of client input: all clients share one time slice per event loop iteration.
 
-What clients send is worked off in steps, one of each client in turn, until the slice is over; the rest
-waits for the next tick, and no more is read meanwhile. So however much they send, members and actors are
-served in between. A step is a chunk of bytes from the socket (a handshake's, too), one frame, or a part
-of the look at a large one.
+Input is processed in steps, round-robin, until the slice ends. The rest waits for the next iteration with reading
+paused, so members and actors are served however much clients send. A step handles a chunk of socket data (handshakes
+included), one frame, or part of the size estimate for a large frame.
 
-Some steps cannot be cut: the arguments of a large call are decoded at once. So each credential has a
-`Ration` of the time that its long steps take. Who has used it up waits, unread, until others
-have had the rest of the time: a stall of `t` seconds comes once in `t / share` seconds at most, whatever
-the credential's clients send, and over however many connections. Steps are measured by the processor's
-time, so a busy machine is not held against anybody. Short steps are never rationed, nor is what is not the
-client's doing: a step in which all the node's garbage was collected, and the end of a handshake, which comes
-before it is known whose it is, and once for each of a thousand small clients of one name.
+Some steps cannot be divided, such as decoding a large call's arguments. Each credential therefore has a `TimeQuota` for
+long steps, and its connections are not read while the quota is exhausted. A stall of `t` seconds occurs at most once
+every `t / share` seconds, regardless of the number of connections.
+
+Steps are measured in CPU time, so a busy machine is not charged to clients. Short steps are free, as are steps with a
+full garbage collection. The handshake is not charged to the credential either: the client is unknown until it ends, and
+a thousand small clients may share one name.
 
 References:
-    ITU-T I.371, Annex A: the virtual scheduling algorithm, which a `Ration` is.
+    ITU-T I.371, Annex A: the virtual scheduling algorithm, which `TimeQuota` implements.
 """
 
 from __future__ import annotations
@@ -29,70 +28,70 @@ from typing import Protocol
 from ...security.tunnel import Tunnel
 
 SLICE = 0.00025
-"""Seconds of a tick for what clients have sent. Raising it lets all others wait longer: an ask takes some ticks."""
+"""Seconds per loop iteration for client input. More would delay other asks, which each take several iterations."""
 
 CHUNK = 16 * 1024
-"""Bytes that are opened in a step: a whole record, at most."""
+"""Bytes decrypted per step: at most one full TLS record."""
 
 LONG = 0.001
-"""Seconds of a step from which on it is counted."""
+"""Steps longer than this many seconds are charged to the quota."""
 
 AT_ONCE = 0.01
-"""Seconds of long steps that a client who had none for a while may take at once: a few large messages."""
+"""Burst allowance: seconds of long steps available to an idle client, enough for a few large messages."""
 
 
 class Ration:
-    """How much of the loop's time the long steps of one credential's clients may take."""
+    """A rate limit on the event loop time used by the long steps of one credential."""
 
     def __init__(self, share: float) -> None:
-        """Start with all of it; `share` is a part of 1."""
+        """Create an unused quota for the fraction `share` of the time."""
         self._share = share
         self._paid_until = float("-inf")
 
     def spend(self, seconds: float, now: float) -> None:
-        """Count time that was taken."""
+        """Charge `seconds` at monotonic time `now`."""
         self._paid_until = max(self._paid_until, now) + seconds / self._share
 
     def wait(self, now: float) -> float:
-        """Return for how many seconds there is nothing left; 0 or less if there is."""
+        """Return the seconds until the next step is allowed; zero or less if it is allowed now."""
         return self._paid_until - now - AT_ONCE / self._share
 
     def is_full(self, now: float) -> bool:
-        """Return whether it is as if nothing had ever been taken."""
+        """Return whether the quota has fully recovered."""
         return self._paid_until <= now
 
 
 class Stepper(Protocol):
-    """What works off what a client has sent, as the pace sees it."""
+    """Client input that `Pace` can process in steps."""
 
     @property
     def ration(self) -> Ration:
-        """What its long steps are counted in."""
+        """The quota that long steps are charged to."""
         ...
 
     def step(self) -> bool:
-        """Do a little; return whether there is more."""
+        """Do one step and return whether work remains."""
         ...
 
     def hold(self) -> None:
-        """Have no more read until the last step: there is no time for it now. Any number of times."""
+        """Pause reading until the last step is done. Safe to call more than once."""
         ...
 
 
 class Pace:
-    """Takes the steps of one node's clients."""
+    """The round-robin scheduler for the input of one node's clients."""
 
     def __init__(self) -> None:
-        """Start with none."""
+        """Create an idle scheduler."""
         self._waiting: deque[Stepper] = deque()
         self._unheld: dict[Stepper, None] = {}
-        """Of these, who may still be read: nobody is told twice, for there can be a thousand."""
+        """The waiting clients not yet paused. Tracking them avoids pausing a thousand clients in every slice."""
         self._is_open = False
         self._is_running = False
         self._until = 0.0
 
     def enter(self, client: Stepper) -> None:
-        """Take steps for a client that has something to do, and is not in line: now, as far as this tick has time."""
+        """Queue a client that has work and is not queued yet, and run steps if the slice has time left."""
         self._line_up(client)
         if not self._is_open:
             self._open()
@@ -127,7 +126,7 @@ class Pace:
 
     def _step(self, client: Stepper, now: float) -> None:
         self._unheld.pop(client, None)
-        ration = client.ration  # as it is now: a connection's last step as a stranger's is not its credential's
+        ration = client.ration  # read first: the last handshake step switches to the credential's quota
         wait = ration.wait(now)
         if wait > 0:
             client.hold()
@@ -138,19 +137,19 @@ class Pace:
         if client.step():
             self._line_up(client)
         took = thread_time() - began
-        if took > LONG and gc.get_count()[-1] >= young:  # else it was a full collection, of all the node's garbage
+        if took > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
             ration.spend(took, now)
 
 
 class PacedTunnel(Tunnel):
-    """A client's TLS connection: what comes is opened, and passed on, at the gateway's pace.
+    """A client's TLS connection, decrypted and delivered at the gateway's pace.
 
     Attributes:
-        ration: What its steps are counted in: the client's, once it is known who that is.
+        quota: The quota for its steps. The credential's quota replaces it after the handshake.
     """
 
     def __init__(self, context: ssl.SSLContext, inside: asyncio.Protocol, pace: Pace, ration: Ration) -> None:
-        """Wait for a transport; `ration` is for the handshake."""
+        """Create the tunnel, with `quota` for the handshake."""
         super().__init__(context, inside, is_server=True)
         self.ration = ration
         self._pace = pace
@@ -160,7 +159,7 @@ class PacedTunnel(Tunnel):
         self._is_reading = True
 
     def data_received(self, data: bytes) -> None:
-        """Take in what came when it is its turn: at once, if nothing else is to be done."""
+        """Queue received data, and process it immediately if the slice has time left."""
         self._unopened.extend(data[start : start + CHUNK] for start in range(0, len(data), CHUNK))
         self._enter()
         if self._unopened:
@@ -172,7 +171,7 @@ class PacedTunnel(Tunnel):
             self._pace.enter(self)
 
     def step(self) -> bool:
-        """Open a little."""
+        """Decrypt and deliver one chunk. Return whether another step can follow."""
         if self._is_wanted:
             self._open_one(self._unopened.popleft())
         if not self._unopened:
@@ -185,13 +184,13 @@ class PacedTunnel(Tunnel):
             return
         try:
             super().data_received(data)
-        except Exception as error:  # it must not end in whoever's turn it was when this came
-            what = "a client's connection was closed: what it sent made an error"
+        except Exception as error:  # must not propagate into another client's read callback
+            what = "closed a client's connection after an error while handling its data"
             asyncio.get_running_loop().call_exception_handler({"message": what, "exception": error})
             self.abort()
 
     def hold(self) -> None:
-        """Read no more."""
+        """Pause reading from the socket."""
         if self._is_reading:
             self._is_reading = False
             super().pause_reading()
@@ -202,10 +201,10 @@ class PacedTunnel(Tunnel):
             super().resume_reading()
 
     def pause_reading(self) -> None:
-        """Pass nothing more on; the socket is read until something comes."""
+        """Stop delivering data. The socket itself is paused when more data arrives."""
         self._is_wanted = False
 
     def resume_reading(self) -> None:
-        """Pass on what has been read, and read on."""
+        """Deliver the queued data, then resume reading."""
         self._is_wanted = True
         self._enter()

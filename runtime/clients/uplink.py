@@ -1,16 +1,14 @@
-"""A client's connection to its cluster: one node of those that it was told of, and another when that ends.
+"""A client's connection to one node of its cluster, with failover to the others.
 
-For the router of a client all actors are at one peer, the gateway: whichever node is connected. So what
-is said of links between nodes holds here too. What waits to be sent when a connection ends goes to the
-next node; what was sent has an unknown fate, and only `read_only` asks are sent again.
+The client's router treats the connected node, the gateway, as the owner of all actors. The rules for links between
+nodes apply. When a connection ends, unsent messages go to the next node. The outcome of sent messages is unknown, and
+only `read_only` asks are retried.
 
-A node that leaves, or lets a client go for another reason, says BYE first. The client then says the same,
-sends nothing more there, and dials anew, while the old connection stays for the answers that are due. If it had to go
-for its credential has ended, and has a new one, it dials the same node first: shown there, the new one lets the old
-connection last.
+A node sends BYE before it leaves or dismisses a client. The client replies with BYE and reconnects, keeping the old
+connection only for pending replies. A client with a renewed credential tries the same node first, because presenting
+the new certificate there extends the old connection.
 
-Calls are named, and their arguments sealed, as `wire` says of clients. What a node may say to a client
-is answers, and little else: anything that is for nodes ends the connection.
+`transport.frames` lists the frames that a node may send to a client. Any other frame closes the connection.
 """
 
 from __future__ import annotations
@@ -47,24 +45,24 @@ if TYPE_CHECKING:
     from .credentials import ClientCredentials
 
 HANDSHAKE = 3.0
-"""Seconds for one node to answer."""
+"""Timeout in seconds for connecting to one node, including the handshake."""
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
 IN_FLIGHT_BYTES = 64 << 20
-"""Bytes of large answers that may be under way to a client."""
+"""Maximum bytes of large replies in flight to a client."""
 DAY = 24 * 3600.0
-"""Seconds after which a node has to show a certificate again; sooner if the one that it has shown ends."""
+"""Seconds after which the client reconnects to verify the node's certificate again, unless it expires sooner."""
 _PLEDGES = 100
-"""Connections that one hello may name."""
+"""Maximum renewal tokens in one hello."""
 LAST_WORDS = 1.0
-"""Seconds for large messages that are still leaving when the client closes."""
+"""Seconds that closing the client waits for large messages to be sent."""
 
 
 class GatewayLink(Link):
     """A client's side of its connection."""
 
     def __init__(self, router: Router, uplink: Uplink) -> None:
-        """Begin without a connection."""
+        """Create a disconnected link."""
         kinds = router.host.kinds
         super().__init__(
             GATEWAY,
@@ -78,14 +76,14 @@ class GatewayLink(Link):
         )
         self._uplink = uplink
         self.address = ""
-        """Where the node was dialled."""
+        """The address used to connect to the node."""
         self.pledge = ""
-        """What shows the node that this client is the other end; empty if it is of a release that knows no renewal."""
+        """Proves to the node that this client owns the connection. Empty if the node does not support renewal."""
         self.shown = b""
-        """The certificate that the node was shown."""
+        """The client certificate presented on this connection."""
 
     def too_large(self, size: int) -> CodecError | None:
-        """Return what refuses a message that is larger than client and node both take."""
+        """Return an error if `size` exceeds the negotiated message limit, otherwise None."""
         if size <= self.max_message:
             return None
         return CodecError(
@@ -94,21 +92,21 @@ class GatewayLink(Link):
         )
 
     def _reserve(self) -> int:
-        """Lend nothing: a node gives a client credit when it sends a call on, not when that has left its mailbox."""
+        """Disable `Trickle`: a gateway returns credit when it forwards a call, not when the call is dequeued."""
         return 0
 
     def send_cancel(self, message: Message, number: int, key: Any, expired: bool) -> None:
-        """Cancel a call, or ask where it is."""
+        """Cancel a call or, if it has expired, ask where it is."""
         self.send_frame([wire.CANCEL, number, expired])
 
     def _make_sieve(self) -> Sieve | None:
         return None
 
     def _define(self, message: Message) -> None:
-        """A client's calls are named in full."""
+        """Do nothing, because a client's calls carry full names."""
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Take in what a node says to a client."""
+        """Handle frames from the node."""
         count = 0
         for frame in frames:
             count += 1
@@ -151,20 +149,20 @@ class GatewayLink(Link):
             case [wire.ACK, count] if self.connection is not None:
                 self.connection.acknowledged(count)
             case [wire.AUTHORITIES, bytes() as nodes]:
-                if self.identity is not None and self.identity.allow is None:  # a limited node has no say in that
+                if self.identity is not None and self.identity.allow is None:  # only from unrestricted nodes
                     self._uplink.papers.learn(nodes)
             case [wire.HOLD, bool() as held]:
                 self.hold_back("peer", held)
             case [wire.BYE, *reason]:
                 self._uplink.dismissed(self, str(reason[0]) if reason else "it has left the cluster")
             case _:
-                raise CodecError(f"a node has no business to send a client {frame!r:.100}")
+                raise CodecError(f"unexpected frame from the node: {frame!r:.100}")
 
     def _opened(self, call: Call, sealed: object) -> tuple[Any] | None:
-        """Return what was sealed; None if it cannot be decoded here, and the caller was told so."""
+        """Return a sealed value in a 1-tuple. If it cannot be decoded, fail the call and return None."""
         try:
             if not isinstance(sealed, bytes):
-                raise CodecError("it came unsealed")
+                raise CodecError("the reply was not sealed")
             return (self.codec.unpack(sealed),)
         except CodecError as error:
             self.router.calls.pop(call.number, None)
@@ -173,7 +171,7 @@ class GatewayLink(Link):
 
 
 class Uplink:
-    """Keeps a client connected. For the routes of its router it is the peers: all at one link."""
+    """Keeps a client connected. Replaces `Peers` in the client's router, with one link for all nodes."""
 
     def __init__(
         self,
@@ -183,10 +181,10 @@ class Uplink:
         make_connection: Callable[..., Connection],
         max_message_bytes: int,
     ) -> None:
-        """Know where nodes may be; see `Client`.
+        """Store the node addresses and sources; see `Client`.
 
         Raises:
-            ConfigError: If an address is none.
+            ConfigError: If an address is malformed.
         """
         self.papers = papers
         self.router = router
@@ -201,26 +199,26 @@ class Uplink:
                 self.addresses.append(place)
         self.gateway: GatewayLink
         self.node: str | None = None
-        """The id of the node that is connected."""
+        """The id of the connected node."""
         self.troubles: dict[str, Exception] = {}
-        """By address: why it was not connected last."""
+        """The last connection error for each address."""
         self.changed = asyncio.Event()
-        """Is set when a connection is there, or when all addresses have been tried in vain."""
+        """Set after connecting, and after each round in which all addresses failed."""
         self._make_connection = make_connection
         self._max_message = max_message_bytes
         self._dialling: asyncio.Task[None] | None = None
         self._dismissed: set[GatewayLink] = set()
-        """Links on which nothing is sent any more, and answers are due."""
+        """Old links kept open only for pending replies."""
         self._stopped = False
         self._rng = random.Random()
         self.log = get_logger("ringcast").bind(client=papers.credential().identity.name)
 
     def link(self, node_id: str) -> Link:
-        """Return the one link."""
+        """Return the gateway link, whatever the node."""
         return self.gateway
 
     async def start(self) -> None:
-        """Look for nodes, and dial; the router has its loop."""
+        """Start the address sources and begin connecting. The router's loop must be set."""
         self.gateway = GatewayLink(self.router, self)
         nobody = Announcement(tags=(), node_id="", address="", is_loopback=True)
         for source in self.sources:
@@ -236,12 +234,12 @@ class Uplink:
             self.addresses.remove(address)
 
     def connect(self) -> None:
-        """See that there is a connection, in time."""
+        """Start connecting in the background, unless connected or connecting already."""
         if not self._stopped and not self.gateway.is_up and (self._dialling is None or self._dialling.done()):
             self._dialling = self.router.host.background(self._dial())
 
     async def _dial(self) -> None:
-        """Dial one node after the other, with growing pauses between the rounds."""
+        """Try each address in turn, with exponential backoff between rounds."""
         delay, said = FIRST_RETRY, ""
         while not self._stopped:
             for address in self._in_order():
@@ -262,21 +260,21 @@ class Uplink:
             delay = min(delay * 2, LAST_RETRY)
 
     def _in_order(self) -> list[str]:
-        """Return the addresses as they are to be dialled: by chance, after nodes that wait for a new certificate."""
+        """Return the addresses shuffled, starting with nodes that need to see a renewed certificate."""
         waiting: set[str] = set()
-        with contextlib.suppress(ConfigError):  # whoever dials is told of it
+        with contextlib.suppress(ConfigError):  # `_attempt` reports the error
             shown = self.papers.credential().leaf.certificate
             waiting = {link.address for link in self._dismissed if link.pledge and link.shown != shown}
         return sorted(self._rng.sample(self.addresses, len(self.addresses)), key=lambda one: one not in waiting)
 
     def explain(self) -> str:
-        """Return why no node is connected, for people."""
+        """Return a readable explanation of why no node is connected."""
         if not self.addresses:
             return "no address of a node is known"
         return "; ".join(f"{address}: {error or type(error).__name__}" for address, error in self.troubles.items())
 
     async def _attempt(self, address: str) -> None:
-        """Dial one node; return when it is connected."""
+        """Connect to one node and complete the handshake."""
         loop = asyncio.get_running_loop()
         host, port = split_address(address)
         answer: asyncio.Future[None] = loop.create_future()
@@ -321,7 +319,7 @@ class Uplink:
             connection.room = room
             self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message))
             self.log.debug("connected", node=node, address=address)
-            assert identity is not None, "who is connected has shown a certificate"
+            assert identity is not None, "a connected node has presented a certificate"
             link, left = self.gateway, max(identity.until - time.time(), 0.0)
             loop.call_later(min(left, DAY), self._look_again, link, connection)
             answer.set_result(None)
@@ -350,10 +348,10 @@ class Uplink:
                 answer.exception()
 
     def _node_behind(self, tls: ssl.SSLObject) -> Identity:
-        """Return which node has answered.
+        """Return the identity in the node's certificate.
 
         Raises:
-            HandshakeRefused: If it is none of the cluster.
+            HandshakeRefused: If the peer is not a node of this cluster, or does not serve clients.
         """
         if tls.selected_alpn_protocol() != ALPN[CLIENTS]:
             raise HandshakeRefused("it does not take clients: is it an older node?")
@@ -365,12 +363,12 @@ class Uplink:
         return identity
 
     def _look_again(self, link: GatewayLink, connection: Connection) -> None:
-        """A node's certificate ends, or was shown long ago: what is new goes over a connection with a new one."""
+        """Move new calls to a fresh connection, so that the node's certificate is verified again."""
         if link.connection is connection and link is self.gateway:
-            self.dismissed(link, "its certificate was shown long ago, or has ended")
+            self.dismissed(link, "the node's certificate has expired or is due to be verified again")
 
     def dismissed(self, link: GatewayLink, why: str) -> None:
-        """A node lets this client go: what is new goes elsewhere, what it was asked it still answers."""
+        """Retire a link: new calls use a new connection, while pending replies still arrive on the old one."""
         link.send_frame([wire.BYE])
         if link is self.gateway and not self._stopped:
             self.log.info("dismissed", node=self.node, reason=why)
@@ -390,14 +388,14 @@ class Uplink:
         self.connect()
 
     async def flushed(self) -> None:
-        """Return when large messages have left, or after a while."""
+        """Wait up to `FLUSH_TIMEOUT` seconds for large messages to be sent."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LAST_WORDS):
                 while self.gateway.owes:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
 
     async def stop(self) -> None:
-        """Close; the router has stopped."""
+        """Stop the sources and close all connections. The router must be stopped first."""
         self._stopped = True
         for source in self.sources:
             await source.stop()
@@ -412,10 +410,10 @@ class Uplink:
 
 
 def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
-    """Refuse a hello of other versions.
+    """Check that the peer's hello offers a protocol version that this code supports.
 
     Raises:
-        HandshakeRefused: Naming both sides' values.
+        HandshakeRefused: If it does not. The message gives both sides' versions.
     """
     match hello.get("protocol"):
         case [int() as lowest, int() as highest] if lowest <= wire.PROTOCOL[1] and highest >= wire.PROTOCOL[0]:
@@ -428,10 +426,10 @@ def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
 
 
 def _checked(hello: dict[str, Any], identity: Identity | None) -> tuple[str, int, int]:
-    """Return the node's id, the largest message that it takes, and the bytes of such that may be under way.
+    """Return the node id, message size limit and in-flight byte limit from a node's hello.
 
     Raises:
-        HandshakeRefused: If it refuses, or is somebody else than its certificate says.
+        HandshakeRefused: If the hello is a refusal, is incompatible, or does not match the certificate.
     """
     if "refused" in hello:
         raise HandshakeRefused(f"the node says: {hello['refused']}")

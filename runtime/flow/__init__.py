@@ -1,1 +1,1 @@
-"""How many messages may wait or be under way, and what becomes of those for which there is no room."""
+"""Flow control: backpressure, load shedding, and the errors and dead letters for refused messages."""

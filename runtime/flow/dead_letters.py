@@ -1,4 +1,4 @@
-"""Dead letters: told messages that nobody handled."""
+"""Dead letters: tells that were never handled."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class DeadLetter:
     """A message that was not handled.
 
     Attributes:
-        actor: The actor's name for people.
-        method: The message.
-        reason: Why it was not handled.
-        at: Wall-clock seconds since the epoch.
+        actor: The actor's display name.
+        method: The method's name.
+        reason: Why the message was not handled.
+        at: The Unix time at which it was recorded.
     """
 
     actor: str
@@ -28,25 +28,25 @@ class DeadLetter:
 
 
 class DeadLetters:
-    """Counted, logged, and the most recent kept: ``node.dead_letters``."""
+    """Counts and logs dead letters, and keeps the most recent: ``node.dead_letters``."""
 
     def __init__(self, keep: int, node_id: str) -> None:
-        """Keep the `keep` most recent."""
+        """Keep at most `keep` dead letters."""
         self.total = 0
         self._recent: deque[DeadLetter] = deque(maxlen=keep)
         self._log = get_logger("ringcast").bind(node=node_id)
 
     def add(self, actor: str, method: str, reason: str) -> None:
-        """Note one."""
+        """Record a dead letter."""
         self.total += 1
         self._recent.append(DeadLetter(actor, method, reason, time.time()))
         if self.total <= 10 or self.total % 1000 == 0:  # a flood must not drown the log
             self._log.warning("dead letter", actor=actor, method=method, reason=reason, total=self.total)
 
     def __iter__(self) -> Iterator[DeadLetter]:
-        """Iterate over the most recent, oldest first."""
+        """Iterate over the kept dead letters, oldest first."""
         return iter(tuple(self._recent))
 
     def __len__(self) -> int:
-        """Return how many are kept."""
+        """Return the number of dead letters kept."""
         return len(self._recent)

@@ -1,23 +1,18 @@
-"""What waits here of the messages that peers have sent: counted, and held back at its source.
+"""Backpressure by bytes: counts each peer's queued messages, and asks the peer to hold back above a limit.
 
-An actor's mailbox bounds how many messages wait for it, not how large they are, nor for how many
-actors. So each link has an `Account` of the bytes that came over it and still wait in mailboxes, and of
-large messages that are still coming; a node adds them up (`InFlight`). Only what has to wait is counted:
-a message whose turn begins at once costs nothing, nor do answers, which somebody here waits for.
+A mailbox limits the number of messages for one actor, but not their size or the total for all actors. So each link has
+an `Account` of its bytes in mailboxes and in announced large messages, and `InFlight` sums them for the node. Replies,
+and messages whose turn starts immediately, are not counted.
 
-Above a limit the peer is asked to hold its messages back (the frame HOLD), and to go on below three
-quarters of it; meanwhile they wait in the peer's routes, as if the actors had no room. Reading goes on all
-the while. To stop reading was tried on paper and rejected: it stops answers, too. Two nodes that stop
-reading from one another while handlers on both wait for the other's answers wait until the calls' limits.
-For the same reason a message that a running turn sends is not held back: else a full mailbox could keep
-a handler from the very answer that would empty it. So a hold makes only those wait for whom no turn waits,
-and adds no circle to those that full mailboxes can make by themselves. And not all of those: each actor may have a
-few on loan (see `loans`), at most a quarter of the limit in all, so that idle ones do not wait for the others.
+Above a limit the peer is sent HOLD, and at three quarters of the limit it is released. Meanwhile its messages wait in
+its routes, as if the mailboxes were full. Reading never pauses, because that would block replies too: two nodes whose
+handlers await each other would deadlock until the calls time out. For the same reason, messages sent by a running turn
+are not held back. A hold thus adds no deadlock to those that full mailboxes can already cause. A few messages per actor
+also pass, up to a quarter of the limit in total, so that idle actors stay reachable (see `trickle`).
 
-A message counts three quarters of the limit at most: so one alone, however large, is taken in and keeps no
-other waiting. A peer that does not hold back has its messages refused, once twice as much as the limit
-has come since it was asked, and `EN_ROUTE` more. What the messages of one peer take is therefore less than
-four times the limit and `EN_ROUTE`, and for messages that are larger than the limit, five of them.
+One message counts as at most three quarters of the limit, so a single large message never blocks others. A peer that
+ignores HOLD is refused after a further twice the limit plus `EN_ROUTE`. One peer's messages therefore occupy less than
+four times the limit plus `EN_ROUTE`, or five messages if each exceeds the limit.
 """
 
 from __future__ import annotations
@@ -30,62 +25,62 @@ from typing import Final
 from ...actors.turn import ChainEntry
 
 LIGHT: Final = 1024
-"""Bytes that each message of a small batch counts: its objects take as much, whatever it holds."""
+"""Bytes charged for each message of a small batch: the overhead of its objects, whatever its content."""
 
 SMALL_BATCH: Final = 4096
-"""Bytes up to which a batch is small. No message in it weighs more than four times what it counts."""
+"""Maximum bytes in a small batch. None of its messages exceeds four times `LIGHT`."""
 
 EN_ROUTE: Final = 16 << 20
-"""Bytes that may be on their way when a peer is asked to hold back, in its buffers and the system's."""
+"""Allowance for bytes already in the peer's and the kernel's buffers when HOLD is sent."""
 
 _STEP: Final = 1 << 20
 """Bytes by which an account may grow before all accounts are added up again."""
 
 _AGAIN: Final = 0.05
-"""Seconds between two looks while peers are held."""
+"""Seconds between checks of the limits while any peer is held."""
 
 GRANT_EVERY: Final = 128
-"""Messages after which their credit is given back: a quarter of the window, so that the sender never stands still."""
+"""Messages per credit grant: a quarter of the window, so that the sender never stalls."""
 
 
 class Weighed(tuple[ChainEntry, ...]):
-    """The chain of a peer's message, which knows what the message counts, and in whose account."""
+    """The call chain of a peer's message, annotated with its weight in bytes and its account."""
 
     account: Account
     weight: int
     is_light: bool
-    """Whether it counts until its turn begins, as most do, and not until that is over."""
+    """Whether the message stops counting when its turn starts (the usual case) rather than when it ends."""
     repay: Callable[[], None] | None = None
-    """Gives the message's credit back, if that is due when it leaves the mailbox."""
+    """Returns the message's credit, if that is due when the message leaves the mailbox."""
 
     def leave(self) -> None:
-        """The message has left the mailbox."""
+        """Return any credit that is due now that the message has left the mailbox."""
         if self.repay is not None:
             repay, self.repay = self.repay, None
             repay()
 
 
 class Account:
-    """What waits of one peer's messages."""
+    """The bytes that one peer's messages occupy on this node."""
 
     def __init__(self, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:
-        """Start with nothing.
+        """Create an empty account.
 
         Args:
-            total: The node's.
-            limit: Bytes above which `hold(True)` is called; `hold(False)` when they have become fewer.
-            hold: Asks the peer.
+            total: The node's total, which this account joins.
+            limit: Bytes above which the peer is held.
+            hold: Called with True to hold the peer back, and with False to release it.
         """
         self.waiting = 0
         """Bytes of messages in mailboxes."""
         self.coming = 0
-        """Bytes that were announced of large messages."""
+        """Bytes of announced large messages."""
         self.limit = limit
         self.is_held = False
         self.is_refusing = False
-        """Whether the peer's messages are not taken any more."""
+        """Whether the peer's new messages are refused."""
         self.next_look = 0
-        """Bytes of `waiting` that call for a look at the limits."""
+        """The value of `waiting` above which the limits are checked again."""
         self._at_hold = 0
         self._total = total
         self._hold = hold
@@ -94,7 +89,7 @@ class Account:
         self.reset()
 
     def chain(self, chain: tuple[ChainEntry, ...], weight: int) -> Weighed:
-        """Return a message's chain that carries its weight."""
+        """Return a copy of `chain` annotated with `weight` and this account."""
         weighed = Weighed(chain)
         weighed.account = self
         weighed.weight = min(weight, self.most)
@@ -103,37 +98,37 @@ class Account:
 
     @property
     def most(self) -> int:
-        """What one message counts at most."""
+        """The maximum weight of one message."""
         return self.limit * 3 // 4
 
     @property
     def bytes(self) -> int:
-        """All that counts."""
+        """The sum of queued and announced bytes."""
         return self.waiting + self.coming
 
     def add(self, weight: int) -> None:
-        """A message has to wait."""
+        """Count a message that has been queued."""
         self.waiting += weight
         if self.waiting > self.next_look:
             self.look()
 
     def remove(self, weight: int) -> None:
-        """A message waits no more."""
+        """Stop counting a message, and release the peer if possible."""
         self.waiting -= weight
         if self.is_held and self.bytes * 4 <= self.limit * 3:
             self._total.look()
 
     def announce(self, size: int) -> None:
-        """A large message is coming."""
+        """Count a large message that has been announced."""
         self.coming += min(size, self.most)
         self.look()
 
     def arrived(self, size: int) -> None:
-        """It is whole."""
+        """Stop counting a large message that has fully arrived."""
         self.coming -= min(size, self.most)
 
     def look(self) -> None:
-        """Compare with the limits."""
+        """Check the account's and the node's limits, and hold the peer if necessary."""
         room = self.limit - self.coming
         step = self._step_from(self.waiting)
         self.next_look = min(step, room) if self.waiting < room else step
@@ -143,7 +138,7 @@ class Account:
         self.judge()
 
     def judge(self) -> None:
-        """See whether the peer's messages are still taken."""
+        """Decide whether to refuse the peer's new messages."""
         too_much = self.bytes > self._at_hold + 2 * self.limit + EN_ROUTE
         self.is_refusing = self.is_held and (too_much or self._total.is_flooded)
 
@@ -155,16 +150,16 @@ class Account:
         self._hold(True)
 
     def release(self) -> None:
-        """Ask the peer to go on."""
+        """Let the peer resume sending."""
         self.is_held = self.is_refusing = False
         self.next_look = self.waiting
         self._hold(False)
 
     def reset(self) -> None:
-        """The connection has ended, or is a new one: what waits still counts, and nobody was asked yet."""
+        """Clear the hold and announcements when a connection opens or closes. Queued messages still count."""
         self.coming = 0
         self.is_held = self.is_refusing = False
-        # An idle peer's first message is no reason to add up all accounts: there may be a thousand such peers.
+        # Avoid summing all accounts for an idle peer's first message: there may be a thousand such peers.
         self.next_look = self.waiting or self._step_from(0)
 
     def _step_from(self, waiting: int) -> int:
@@ -172,30 +167,30 @@ class Account:
 
 
 class InFlight:
-    """What waits of all peers' messages on one node."""
+    """The bytes that all peers' messages occupy on this node."""
 
     def __init__(self, limit: int) -> None:
-        """Start with nothing.
+        """Create a total without accounts.
 
         Args:
-            limit: Bytes above which all peers are held that have something waiting.
+            limit: Bytes above which every peer with a non-empty account is held.
         """
         self.limit = limit
         self.accounts: weakref.WeakSet[Account] = weakref.WeakSet()
         self.held = 0
         """How many times a peer was asked to hold back."""
         self.is_flooded = False
-        """Whether messages of all that are held are refused."""
+        """Whether messages from all held peers are refused."""
         self._is_over = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def bytes(self) -> int:
-        """All that counts."""
+        """The sum of all accounts."""
         return sum(account.bytes for account in self.accounts)
 
     def look(self) -> None:
-        """Compare with the limit, and let those go on that may."""
+        """Check the node's limit, and hold or release peers accordingly."""
         total = self.bytes
         if total > self.limit or (self._is_over and total * 4 > self.limit * 3):
             self._is_over = True
@@ -211,7 +206,7 @@ class InFlight:
                 account.release()
 
     def watch(self) -> None:
-        """Look again soon, while somebody is held: what others take away counts here, too."""
+        """Count a hold and start periodic checks, since other accounts draining can also end the hold."""
         self.held += 1
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_AGAIN, self._again)
@@ -223,7 +218,7 @@ class InFlight:
             self._timer = asyncio.get_running_loop().call_later(_AGAIN, self._again)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Cancel the periodic check."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -6,7 +6,7 @@ from ringcast.errors import NOT_SENT, MailboxFull
 
 
 def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
-    """Return what a sender gets for whom there was no room in time."""
+    """Return the error for a message that timed out waiting for mailbox space."""
     return MailboxFull(
         f"{actor} has a full mailbox: {method} found no room within its time limit; send less, give it more time, "
         f"or split the actor",
@@ -19,7 +19,7 @@ def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
 
 
 def crowded_out(actor: str, method: str, node: str, waiting: int) -> MailboxFull:
-    """Return what a sender gets whose message was taken out of a queue in which it would have run out of time."""
+    """Return the error for a message dropped from a mailbox where it would have timed out."""
     return MailboxFull(
         f"{actor} has more to do than it can: {method} was taken out of its mailbox, with {waiting} more waiting there "
         f"and little of its time limit left; send less, give it more time, or split the actor",
@@ -32,7 +32,7 @@ def crowded_out(actor: str, method: str, node: str, waiting: int) -> MailboxFull
 
 
 def not_held_back(node_id: str, peer: str) -> MailboxFull:
-    """Return what a peer gets for its messages that sends more although it was asked not to."""
+    """Return the error for a peer that keeps sending after it was asked to hold back."""
     return MailboxFull(
         f"node {node_id} takes no more messages from {peer} for now: those that wait there take more than three times "
         f"its NodeConfig(link_in_flight_bytes=…) or twice its in_flight_bytes; send less, or let its actors do less",

@@ -1,12 +1,11 @@
-"""Loans: what of new messages still leaves for a node that has asked to hold them back.
+"""Lets a few messages per actor through to a node that has asked its peer to hold back.
 
-It has too many waiting (see `inflight`), but hardly for all of its actors: one that is idle is not to wait until
-others have worked theirs off. So each actor may have a few messages from here that have not left its mailbox yet. While
-its node holds, it gives the credit of each message back just then, and not when there is room, as it does otherwise; so
-an actor that keeps up is sent more, and one that is behind is not.
+The node has too many bytes queued (see `in_flight`), but its idle actors should not wait for the busy ones. So each
+actor is lent credit for a few messages. During a hold, the node returns credit when a message leaves the mailbox rather
+than when it is accepted. Only actors that keep up are therefore sent more.
 
-All together are no more than a reserve, a quarter of what may wait there of this node's messages. The second half
-of it is for actors that have none: many that are behind do not keep out one that is not.
+All loans share a reserve: a quarter of the receiver's limit for this node. Half of the reserve is kept for actors
+without a loan, so that many slow actors cannot shut out a fast one.
 """
 
 from __future__ import annotations
@@ -21,40 +20,40 @@ FEW: Final = 16
 
 
 class Trickle:
-    """What one peer has on loan, by the route to each actor."""
+    """The credit lent for messages to one peer, by route."""
 
     def __init__(self) -> None:
-        """Lend nothing yet."""
+        """Start with no reserve."""
         self._reserve = 0
         self._lent = 0
         self._sizes: dict[object, deque[int]] = {}
 
     def open(self, reserve: int) -> None:
-        """Lend so many bytes at most from now on; what is lent is still to be given back."""
+        """Set the reserve in bytes. Outstanding loans still count."""
         self._reserve = reserve
 
     def clear(self) -> None:
-        """Lend nothing, and forget what was lent: nobody is held any more."""
+        """Drop the reserve and all loans when the hold ends."""
         self._reserve = self._lent = 0
         self._sizes.clear()
 
     def admits(self, route: object, size: int) -> bool:
-        """Return whether a message of `size` bytes may leave; of those that are not small, one at a time."""
+        """Return whether a message of `size` bytes may be sent. A large one needs a route without loans."""
         sizes = self._sizes.get(route)
         if self._lent + _weight(size) > self._reserve:
             return False
         return not sizes or (size <= SMALL_BATCH and len(sizes) < FEW and self._lent * 2 < self._reserve)
 
     def lend(self, route: object, size: int) -> None:
-        """Note that a message has left."""
+        """Record a message that was sent on loan."""
         self._lent += _weight(size)
         self._sizes.setdefault(route, deque()).append(_weight(size))
 
     def repay(self, route: object, count: int) -> None:
-        """Note that so many messages have left the actor's mailbox: the oldest, for they are handled in order.
+        """Repay the route's `count` oldest loans, whose messages have left the mailbox.
 
-        Credit for what was sent before the hold comes in rounds, and looks the same: so an actor that is behind is
-        sent `FEW` more for each `GRANT_EVERY` that it has worked off.
+        Grants for messages sent before the hold look the same. A slow actor is therefore sent `FEW` more messages for
+        every `GRANT_EVERY` that it processes.
         """
         sizes = self._sizes.get(route)
         while sizes and count > 0:
@@ -65,5 +64,5 @@ class Trickle:
 
 
 def _weight(size: int) -> int:
-    """Return what a message counts where it waits."""
+    """Return the bytes that the receiver charges for a message of this size."""
     return LIGHT if size <= SMALL_BATCH else size

@@ -31,6 +31,7 @@ from ..flow.in_flight import SMALL_BATCH
 from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, MAX_HELLO, PIECE_BIT, PIECE_BYTES, PIECE_HEAD, hello_of
 from .large_messages import LargeIncoming, LargeOutgoing
 from .large_reads import LargeReads
+from .large_sender import LargeSender
 from .liveness import Liveness
 from .peer_limits import PeerLimits
 from .receiver import Receiver
@@ -45,12 +46,6 @@ _head = HEAD.pack
 _head_of = HEAD.unpack_from
 ACK_EVERY = 256 * 1024
 """Bytes after which a partly received piece is acknowledged, so the next piece is sent while this one arrives."""
-QUICK = 0.002
-"""If a window of pieces is acknowledged within this many seconds, the next window is twice as large."""
-SHARED_WINDOW = 32 * 1024
-"""Window in bytes while small messages share the connection. It bounds the data that they queue behind."""
-SHARED_FOR = 1.0
-"""Seconds for which the connection counts as shared after a small message."""
 
 
 class Connection(asyncio.Protocol):
@@ -76,7 +71,6 @@ class Connection(asyncio.Protocol):
         self._opened = opened
         self._greet = greet
         self._closed = closed
-        self._window = window
         self._limits = limits
         self.transport: asyncio.Transport | None = None
         self.link: Receiver | None = None
@@ -102,18 +96,11 @@ class Connection(asyncio.Protocol):
         self._piece = 0
         self._piece_left = 0
         self._incoming: dict[int, LargeIncoming] = {}
-        self._outgoing: deque[LargeOutgoing] = deque()
-        self._waiting: deque[LargeOutgoing] = deque()
-        self._sending = 0
-        self._unsent = 0
+        self._sender = LargeSender(window)
+        self._outgoing = self._sender.active  # saves an attribute lookup in `write`
         self._is_holding = False
         self._liveness = Liveness(limits.half_frame_timeout)
         self._bulks = 0
-        self._in_flight = 0
-        self._left_at = 0.0
-        """Monotonic time at which pieces were last written into an empty window."""
-        self._is_quick = False
-        self._shared_until = 0.0
         self._came = 0
         """Bytes of pieces received whose acknowledgement is not due yet."""
         self._taken = 0
@@ -190,7 +177,7 @@ class Connection(asyncio.Protocol):
             ValueError,
             msgpack.UnpackException,
         ) as error:
-            self.abort(f"it sent what is no frame: {error!r:.1000}")
+            self.abort(f"no frame could be decoded from the peer's data: {error!r:.1000}")
             if link is not None:
                 link.heard()
             return
@@ -330,7 +317,7 @@ class Connection(asyncio.Protocol):
     def is_sending(self) -> bool:
         """Whether any large message is unfinished or the write buffer holds data."""
         unsent = self.transport.get_write_buffer_size() if self.transport is not None else 0
-        return bool(self._outgoing or self._waiting or unsent)
+        return bool(self._outgoing or self._sender.queued or unsent)
 
     # ---- for the link --------------------------------------------------------------------------
 
@@ -341,18 +328,18 @@ class Connection(asyncio.Protocol):
             CodecError: If the announcement is malformed or exceeds the peer's limits.
         """
         if type(number) is not int or type(lengths) is not list or not 0 < len(lengths) <= 10_000:
-            raise CodecError("a large message of no parts, or of too many")
+            raise CodecError("a large message was announced with no parts or too many")
         if not all(type(length) is int and length >= 0 for length in lengths):
-            raise CodecError("a large message whose parts have no lengths")
+            raise CodecError("a large message was announced with invalid part lengths")
         bulk = LargeIncoming(lengths)
         limit = self._limits.message_bytes
         if not 0 < bulk.size <= limit:
             raise CodecError(f"a message of {bulk.size} bytes is larger than NodeConfig(max_message_bytes={limit})")
         coming = sum(other.size for other in self._incoming.values())
         if number in self._incoming or len(self._incoming) >= BULKS:
-            raise CodecError(f"more than {BULKS} large messages at a time, or two of one number")
+            raise CodecError(f"more than {BULKS} large messages at a time, or a duplicate message number")
         if coming and coming + bulk.size > self._limits.in_flight_bytes:
-            raise CodecError(f"large messages of {coming + bulk.size} bytes at a time")
+            raise CodecError(f"large messages of {coming + bulk.size} bytes at a time exceed the in-flight limit")
         self._incoming[number] = bulk
         assert self.link is not None
         self.link.account.announce(bulk.size)
@@ -363,7 +350,7 @@ class Connection(asyncio.Protocol):
         if transport is None:
             return
         if self._outgoing and is_traffic:
-            self._shared_until = monotonic() + SHARED_FOR
+            self._sender.share(monotonic())
         if self.is_paused and not self._has_room(transport):
             return
         if len(frames) == 1:
@@ -417,13 +404,12 @@ class Connection(asyncio.Protocol):
             effect: The turn effect that the message carries, if any.
         """
         size = sum(part.nbytes for part in parts)
-        if is_answer:
-            if self._unsent and self._unsent + size > self._limits.unsent_bytes:
-                self.abort(f"it does not take its answers: large ones of {self._unsent + size} bytes wait for it")
-                return
-            self._unsent += size
+        unsent = self._sender.reply_bytes
+        if is_answer and unsent and unsent + size > self._limits.unsent_bytes:
+            self.abort(f"it does not take its answers: large ones of {unsent + size} bytes wait for it")
+            return
         pieces = deque(part.cast("B") for part in parts if part.nbytes)
-        self._waiting.append(LargeOutgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))
+        self._sender.add(LargeOutgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))
         self.go_on()
 
     def drop_effects(self) -> None:
@@ -434,11 +420,7 @@ class Connection(asyncio.Protocol):
         if any(one.effect is not None for one in self._outgoing):
             self.abort("this node has lost its lease in the middle of a large message of one of its actors")
             return
-        kept = deque(one for one in self._waiting if one.effect is None)
-        dropped, self._waiting = [one for one in self._waiting if one.effect is not None], kept
-        for one in dropped:
-            if one.is_answer:
-                self._unsent -= one.size
+        for one in self._sender.remove_effects():
             if self.link is not None and one.effect is not None:
                 self.link.dropped(one.effect)
             one.sent()
@@ -447,61 +429,21 @@ class Connection(asyncio.Protocol):
         """Return whether the lease allows sending. If not, the link calls `go_on` or `drop_effects` later."""
         return self.link is None or self.link.may_write()
 
-    def _begin(self, out: list[bytes | memoryview]) -> None:
-        """Start as many queued large messages as the limits allow, appending their announcements to `out`."""
-        is_held = self.link is not None and self.link.is_held
-        while self._waiting and len(self._outgoing) < BULKS:
-            begun = next((one for one in self._waiting if not (is_held and one.may_be_held)), None)
-            if begun is None or (self._sending and self._sending + begun.size > self.room):
-                return
-            self._waiting.remove(begun)
-            self._sending += begun.size
-            self._outgoing.append(begun)
-            out += (HEAD.pack(len(begun.announce)), begun.announce)
-
     def acknowledged(self, count: int) -> None:
         """Handle the peer's acknowledgement of `count` bytes of pieces.
 
         Raises:
             CodecError: If fewer bytes were unacknowledged.
         """
-        if type(count) is not int or not 0 < count <= self._in_flight:
-            raise CodecError(f"it has taken in {count!r:.100} bytes of {self._in_flight} that are under way")
-        self._in_flight -= count
-        if not self._in_flight:
-            self._is_quick = monotonic() - self._left_at < QUICK
+        self._sender.acknowledge(count, monotonic())
         self.go_on()
 
     def go_on(self) -> None:
         """Fill the window with pieces of the large messages, round-robin, in a single write."""
-        outgoing = self._outgoing
-        if not (outgoing or self._waiting) or not self._may_write() or self.transport is None:
+        if not (self._outgoing or self._sender.queued) or not self._may_write() or self.transport is None:
             return
-        out: list[bytes | memoryview] = []
-        self._begin(out)
-        now = monotonic()
-        window = self._window * 2 if self._is_quick else self._window
-        most, least = window, PIECE_BYTES
-        if now < self._shared_until:
-            window = SHARED_WINDOW
-            most = least = SHARED_WINDOW // 2
-        if not self._in_flight:
-            self._left_at = now
-        while outgoing and not self.is_paused and self._in_flight < window:
-            current = outgoing.popleft()
-            before = current.left
-            piece = current.cut(min(most, max(window - self._in_flight, least)))
-            length = before - current.left
-            self._in_flight += length
-            out += (PIECE_HEAD.pack(PIECE_BIT | (length + 4), current.number), *piece)
-            if current.left:
-                outgoing.append(current)
-                continue
-            self._sending -= current.size
-            if current.is_answer:
-                self._unsent -= current.size
-            current.sent()
-            self._begin(out)
+        is_held = self.link is not None and self.link.is_held
+        out = self._sender.next_write(monotonic(), self.room, is_held=is_held, is_paused=self.is_paused)
         if out:
             self.transport.writelines(out)
 

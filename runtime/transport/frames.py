@@ -1,10 +1,10 @@
-"""The frames between two nodes.
+"""The wire format between nodes, and between a node and a client.
 
 A connection carries batches: four bytes of length, big-endian, and as many bytes of msgpack
 frames one after the other. If the top bit of the length is set, the batch is a piece of a large
 message instead: four bytes of its number, and raw bytes.
 
-A frame is a msgpack array; its first element says what it is. The common frames are flat, so
+A frame is a msgpack array; its first element is the frame type. The common frames are flat, so
 that a request is packed and unpacked in one step.
 
     REQUEST     number, message, key, ttl_ms, view, *args
@@ -17,21 +17,21 @@ that a request is packed and unpacked in one step.
     END         number                  a stream has ended
     PULL        number, count           the reader of a stream has room for more
     CANCEL      number, message, key, expired
-    GRANT       message, key, count     so many messages to that actor have found room
+    GRANT       message, key, count     credit for `count` messages that the actor accepted
     DEFINE      message, class name, method name, streams, class blob or None
     MOVED       number, node id, view   the call was forwarded there
-    LOST        message, key, reason    a told message was dropped
+    LOST        message, key, reason    a tell was dropped
     SYSTEM      number, verb, *args     node to node: spawn, stop, watch, …
     BULK        bulk, [length, …]       a large message begins: a packed frame and its buffers
-    ACK         count                   so many bytes of pieces have been taken in
-    HOLD        held                    the peer is to send no more messages for now, or to go on
+    ACK         count                   `count` bytes of pieces were received
+    HOLD        held                    asks the peer to pause or resume new messages
     BYE         [reason]                the sender sends nothing more: it leaves, or knows that the peer has left
 
 `message` is the sender's number of a (class, method) pair; DEFINE comes first on each connection.
 
-A client, which is no member, speaks less, and in names: a node keeps nothing for names that a client
-makes up. Arguments and answers are *sealed*: packed by themselves, they pass through the client's node
-as bytes, and are decoded by nobody but the actor's owner, once it has found the call allowed.
+Clients use fewer frames and send full names, so that a node stores nothing for names that a client
+invents. Arguments and replies are *sealed*: packed separately, they pass through the gateway as bytes.
+Only the actor's owner decodes the arguments, after it has authorized the call.
 
     CALL        number, class, method, key, node, ttl_ms, sealed, idempotency     client to node
     GRANT       class, key, node, count                                           node to client
@@ -40,8 +40,8 @@ as bytes, and are decoded by nobody but the actor's owner, once it has found the
     AUTHORITIES certificates                                                      node to client
     FOR_CLIENT  number, class, method, key, ttl_ms, view, [sealed, caller, told, trace, origin, hops, idempotency]
 
-REPLY, ERROR, ITEM, END, PULL, BULK, ACK and BYE are as between nodes. The number of a told message is 0
-at the client. FOR_CLIENT is what the client's node sends on to the owner; its answers are sealed, too.
+REPLY, ERROR, ITEM, END, PULL, BULK, ACK and BYE are as between nodes. The number of a tell is 0
+at the client. FOR_CLIENT carries a call from the gateway to the owner; its replies are sealed, too.
 """
 
 from __future__ import annotations
@@ -56,24 +56,24 @@ from ringcast.errors import CodecError
 from ...discovery.msgpack_check import check_msgpack
 
 PROTOCOL: Final = (1, 1)
-"""Lowest and highest protocol version that this code speaks."""
+"""Lowest and highest protocol version that this code supports."""
 
 HEAD: Final = struct.Struct("!I")
 PIECE_HEAD: Final = struct.Struct("!II")
 PIECE_BIT: Final = 0x80000000
 MAX_BATCH: Final = 8 << 20
-"""A batch of frames is never longer; large messages travel in pieces."""
+"""Maximum bytes in a batch. Large messages travel in pieces."""
 BATCH: Final = 128 * 1024
-"""A batch of more than one frame is not made longer: clients' may not be (see `PeerLimits`)."""
+"""Bytes above which a batch of several frames is split. Also the limit for clients (see `PeerLimits`)."""
 BATCH_FRAMES: Final = 2048
-"""The same for frames: clients' batches may not have more."""
+"""Number of frames above which a batch is split. Also the limit for clients."""
 BULKS: Final = 16
-"""Large messages that may be under way to one node at a time; later ones wait at their sender."""
+"""Maximum concurrent large messages to one node. Further ones wait at the sender."""
 DEFINITIONS: Final = 65_536
-"""Messages that one node may have defined on one connection."""
+"""Maximum messages that a node may DEFINE on one connection."""
 PIECE_BYTES: Final = 64 * 1024
 WINDOW: Final = 512
-"""Messages that one node may have ungranted at one actor."""
+"""Credit window: messages that a node may send to one actor before it needs a GRANT."""
 MAX_HOPS: Final = 4
 MAX_HELLO: Final = 16 * 1024
 """Maximum size of a hello in bytes."""
@@ -103,7 +103,7 @@ HOLD: Final = 22
 
 
 def framed(hello: dict[str, Any]) -> bytes:
-    """Return a hello, its length first."""
+    """Pack a hello with its length prefix."""
     body = cast("bytes", cast(Any, msgpack).packb(hello))
     return HEAD.pack(len(body)) + body
 

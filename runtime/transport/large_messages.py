@@ -1,4 +1,4 @@
-"""Large messages on their way: one that leaves in pieces, and one that arrives in them."""
+"""The state of one large message that is sent or received in pieces."""
 
 from __future__ import annotations
 
@@ -10,33 +10,33 @@ from io import BytesIO
 from .turn_effects import Effect
 
 JOINED = 1 << 20
-"""Bytes of a part of a large message up to which it is joined at its end: a tenth of a millisecond."""
+"""Parts up to this many bytes are joined when complete, which takes about 0.1 ms."""
 REST = 4096
-"""Bytes of what is left of a message up to which it is no piece of its own."""
+"""A remainder of up to this many bytes is sent with the previous piece."""
 SHARE = 8
-"""What a chunk is of all that came with it, at least, to be held as a view of that: an eighth."""
+"""A chunk smaller than 1/SHARE of its read is copied, so that its view does not keep the whole read alive."""
 
 
 @dataclass(slots=True, eq=False)
 class LargeOutgoing:
-    """A large message that leaves in pieces."""
+    """A large message being sent in pieces."""
 
     number: int
     parts: deque[memoryview]
     size: int
     is_answer: bool
-    """Whether the peer has asked for it: then it counts as unsent."""
+    """Whether this is a reply, which counts towards `PeerLimits.unsent_bytes`."""
     may_be_held: bool
     """Whether it waits while new messages to the peer are held back."""
     announce: bytes
     sent: Callable[[], None]
     effect: Effect | None
-    """What of a turn's it is: then it leaves under a lease only."""
+    """The turn effect that the message carries, if any. Effects are sent only under a valid lease."""
     left: int
-    """Bytes that have still to leave."""
+    """Bytes still to send."""
 
     def cut(self, most: int) -> list[memoryview]:
-        """Return what leaves next: up to `most` bytes, or all that is left if that is little more."""
+        """Remove and return the next piece: `most` bytes, or the remainder if that is at most `REST` more."""
         if self.left <= most + REST:
             most = self.left
         self.left -= most
@@ -52,14 +52,13 @@ class LargeOutgoing:
 
 
 class LargeIncoming:
-    """A large message that arrives in pieces.
+    """A large message being received in pieces.
 
-    What it claims allocates nothing: its memory grows as pieces come.
+    Memory grows as pieces arrive; the announced size allocates nothing.
 
-    A part of up to `JOINED` bytes is joined when it is whole, which is quickest: memory that grows is
-    moved, and asked of the kernel, again and again. To join a larger one would stop the loop for as long as it
-    is large, so its pieces are copied to their place at once. A `BytesIO` gives up its buffer as a bytes object
-    without another copy.
+    A part of up to `JOINED` bytes is joined when complete, which avoids repeated reallocation. Joining a larger part
+    would block the event loop, so its pieces are appended to a `BytesIO` as they arrive. The `BytesIO` returns its
+    buffer as bytes without another copy.
     """
 
     __slots__ = ("_chunks", "_done", "_lengths", "_part", "_room", "missing", "size")
@@ -77,11 +76,11 @@ class LargeIncoming:
         self._part = BytesIO() if self._room > JOINED else None
 
     def take(self, chunk: memoryview, beside: int = 0) -> None:
-        """Take in what follows.
+        """Append the next chunk.
 
         Args:
-            chunk: Stays as it is until the message is whole, or has settled.
-            beside: Bytes that a view of it holds on to.
+            chunk: The data. It must not change until the message is complete or `settle` is called.
+            beside: Size of the buffer that a view of `chunk` keeps alive.
         """
         self.missing -= len(chunk)
         while True:
@@ -100,9 +99,9 @@ class LargeIncoming:
             self._next()
 
     def settle(self) -> None:
-        """Copy what there are only views of: their memory is to be used again."""
+        """Replace views with copies, so that the read buffer can be reused."""
         self._chunks = [bytes(chunk) for chunk in self._chunks]
 
     def parts(self) -> list[bytes]:
-        """Return the parts of a message that is whole."""
+        """Return the parts of the complete message."""
         return self._done

@@ -1,11 +1,9 @@
-"""What a peer may cost this node: the limits of a link, by the peer's role.
+"""Resource limits for a peer, derived from `NodeConfig` and the peer's role.
 
-A member is believed to be what it says, and may send what the application sends; its limits keep a
-mistake on one node from taking another one's memory. A client is a stranger with a credential, and its
-limits are those of hostile bytes: what is built of a message is bounded, not only the message.
+Members are trusted: their limits only keep a bug on one node from exhausting another's memory. Clients are
+authenticated but untrusted, so the decoded size of their messages is limited too.
 
-A `Bounds` is the part that decoding keeps to, an `PeerLimits` the part of the connection and the link.
-Both are made of the node's `NodeConfig`.
+Connections and links enforce `PeerLimits`; the decoder enforces `Bounds`.
 """
 
 from __future__ import annotations
@@ -21,22 +19,21 @@ if TYPE_CHECKING:
     from ..config import NodeConfig
 
 CLIENT_BATCH: Final = BATCH
-"""Bytes of a client's batch: what it sends at once of small messages."""
+"""Maximum bytes in a client's batch of small messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerLimits:
-    """What one peer may cost.
+    """The resource limits for one peer.
 
     Attributes:
-        batch_bytes: The largest batch of small messages.
-        message_bytes: The largest large message.
-        in_flight_bytes: Messages of the peer that wait in mailboxes, and large ones that are still
-            coming. Above it the peer is asked to hold its messages back (see `inflight`).
-        expansion: How much a byte of a small message counts there.
-        unsent_bytes: Answers that the peer has not taken. Above it the connection is closed.
-        half_frame_timeout: Seconds after which a peer is cut off that sends nothing more in the middle of
-            a frame or of a large message.
+        batch_bytes: Maximum size of a batch of small messages.
+        message_bytes: Maximum size of a large message.
+        in_flight_bytes: Limit on the peer's queued messages and announced large messages. Above it the peer is asked to
+            hold back (see `flow.in_flight`).
+        expansion: The weight of one byte of a small message in that limit.
+        unsent_bytes: Limit on replies that the peer has not read. Above it the connection is closed.
+        half_frame_timeout: Seconds that the peer may stall within a frame or large message before it is disconnected.
     """
 
     batch_bytes: int
@@ -48,7 +45,7 @@ class PeerLimits:
 
     @classmethod
     def for_nodes(cls, config: NodeConfig) -> PeerLimits:
-        """Return what another member may cost."""
+        """Return the limits for another member."""
         return cls(
             batch_bytes=MAX_BATCH,
             message_bytes=config.max_message_bytes,
@@ -60,7 +57,7 @@ class PeerLimits:
 
     @classmethod
     def for_clients(cls, config: NodeConfig) -> PeerLimits:
-        """Return what a client may cost."""
+        """Return the limits for a client."""
         return cls(
             batch_bytes=CLIENT_BATCH,
             message_bytes=config.client_max_message_bytes,
@@ -72,7 +69,7 @@ class PeerLimits:
 
 
 def client_bounds(config: NodeConfig) -> Bounds:
-    """Return what is built of a client's bytes."""
+    """Return the limits for decoding a client's data."""
     return Bounds(
         levels=config.client_max_depth,
         decoded_bytes=config.client_decoded_bytes,

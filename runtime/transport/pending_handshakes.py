@@ -1,8 +1,8 @@
-"""Connections at their handshake: after the preamble, before the hello has been believed.
+"""Limits on connections that have sent the preamble but not yet a valid hello.
 
-The listening port has rationed them (`discovery.admission`); here they cost a TLS handshake each, and the
-same numbers hold: so many at a time, so many from one address, and half for addresses of members. Who has
-to give way is shut down, and ends as if its peer had hung up.
+Each costs a TLS handshake, so the listener's limits (`discovery.transport.admission`) apply again: a total, a limit per
+address, and half the slots reserved for members' addresses. An evicted connection is shut down, and ends as if the peer
+had closed it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .connection import Connection
 
 
 def admission_of(config: NodeConfig) -> Admission:
-    """Return the numbers that the configuration has for new connections."""
+    """Return the configured limits for new connections."""
     return Admission(
         timeout=config.handshake_timeout,
         pending=config.handshakes_pending,
@@ -31,29 +31,29 @@ def admission_of(config: NodeConfig) -> Admission:
 
 
 class PendingHandshakes:
-    """Those of one channel."""
+    """The unfinished handshakes of one channel."""
 
     def __init__(self, config: NodeConfig, members: Callable[[], Mapping[str, Member]]) -> None:
-        """Start with none; `members` tells the members of the present view, by id."""
+        """Create an empty set. `members` returns the current view's members by id."""
         self._pending: Pending[Connection] = Pending(admission_of(config))
         self._sockets: dict[Connection, socket.socket] = {}
         self._members = members
         self.crowded_out = 0
 
     def __contains__(self, connection: Connection) -> bool:
-        """Return whether this one is at it."""
+        """Return whether the connection's handshake is pending."""
         return connection in self._pending
 
     def __iter__(self) -> Iterator[Connection]:
-        """Yield them, oldest first."""
+        """Iterate over the connections, oldest first."""
         return iter(self._pending.all())
 
     def add(self, connection: Connection, sock: socket.socket) -> None:
-        """Take one in; the one that has to give way is shut down."""
+        """Add a connection, evicting one if a limit is exceeded."""
         try:
             host: str = sock.getpeername()[0]
             is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_members(host)
-        except OSError:  # it has hung up already
+        except OSError:  # the peer has already disconnected
             host, is_near = "", False
         crowded = self._pending.add(connection, origin_of(host), is_near=is_near)
         self._sockets[connection] = sock
@@ -63,7 +63,7 @@ class PendingHandshakes:
                 self._sockets.pop(crowded).shutdown(socket.SHUT_RDWR)
 
     def discard(self, connection: Connection) -> None:
-        """One is done, or gone; any number of times."""
+        """Remove a connection if it is present."""
         self._pending.discard(connection)
         self._sockets.pop(connection, None)
 

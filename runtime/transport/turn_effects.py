@@ -1,11 +1,10 @@
-"""Which frames are effects of turns: what must not leave without a lease.
+"""Identifies the frames produced by actor turns, which must not be sent without a lease.
 
-An answer, an item of a stream and its end are, and so is what a running turn asks or tells: its frame holds
-the name of the turn's chain. What was asked or told from outside of actors is none, nor is a message that
-this node only sends on, nor an error, nor what links and nodes say to one another. They leave: nothing that
-an actor did stands in them.
+Effects are replies, stream items, stream ends, and a running turn's asks and tells (recognized by their chain or
+trace). Other frames reveal nothing that an actor did, and are always sent: calls from outside actors, forwarded
+messages, errors, and control or system frames.
 
-Frames are looked into here when there is no lease, so how long it takes does not matter.
+This code runs only while the node has no lease, so speed does not matter.
 """
 
 from __future__ import annotations
@@ -21,21 +20,21 @@ from .frames import END, ITEM, REPLY, REQUEST_X, TELL_X
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer to the peer's call of that number, or a part of one."""
+    """A reply, stream item or stream end for the peer's call `number`."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A turn's own call of that number."""
+    """An ask made by a turn, identified by its call number."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What a turn has told; by the message's number."""
+    """A tell sent by a turn, identified by its message number."""
 
     message: int
 
@@ -44,7 +43,7 @@ Effect = Answer | Request | Told
 
 
 def effect_in(frame: bytes) -> Effect | None:
-    """Return what of a turn's a packed frame is; None if it is nothing of the kind."""
+    """Return the turn effect in a packed frame, or None if it has none."""
     parts: list[Any] = cast(Any, msgpack).unpackb(
         frame, strict_map_key=False, unicode_errors="surrogatepass", object_pairs_hook=_unread
     )
@@ -62,4 +61,4 @@ def effect_in(frame: bytes) -> Effect | None:
 
 
 def _unread(pairs: list[tuple[Any, Any]]) -> None:
-    """Leave a dict out: its keys may be lists here, of what was a tuple's."""
+    """Skip a dict, because its tuple keys may decode to unhashable lists here."""

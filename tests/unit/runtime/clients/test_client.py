@@ -1,4 +1,4 @@
-"""What clients can do, through a node that owns the actors, and through one that does not."""
+"""Client calls through a gateway that owns the actors, and through one that does not."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ async def test_a_reply_that_cannot_travel_was_executed(client: Client, out: Outs
 
 
 class _Local:
-    """Is pickled between nodes, and not sent to clients."""
+    """A value that nodes can pickle but cannot send to clients."""
 
 
 async def test_too_large_a_message_is_refused_at_the_client(tmp_path: Path) -> None:

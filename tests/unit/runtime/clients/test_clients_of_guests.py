@@ -1,4 +1,4 @@
-"""A client goes on with another node when the certificate of the one that it is connected to has ended."""
+"""A client fails over to another node when its gateway's certificate expires."""
 
 from __future__ import annotations
 

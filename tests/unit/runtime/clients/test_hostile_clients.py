@@ -1,4 +1,4 @@
-"""What a client with a good credential tries beyond it: its frames may harm itself, and nobody else."""
+"""Malformed or excessive frames from an authenticated client affect only that client."""
 
 from __future__ import annotations
 

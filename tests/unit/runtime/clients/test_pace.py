@@ -1,4 +1,4 @@
-"""The pace of clients: turns, slices of a tick, and rations of what holds the loop for long."""
+"""Scheduling of client input: round-robin steps, time slices, and quotas for long steps."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ EMPTY = b"\x92\x90\x80"
 
 
 class Worker:
-    """Has so many steps to take, each of so many seconds of the processor's time."""
+    """A `Stepper` with a given number of steps, each using a given CPU time."""
 
     def __init__(self, ration: Ration, steps: int, seconds: float = 0.0) -> None:
         self.ration = ration
@@ -296,7 +296,7 @@ async def test_many_frames_leave_in_batches_that_are_taken(monkeypatch: pytest.M
 
 
 class Sink:
-    """Takes what a connection writes."""
+    """A transport that records writes."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self.write = write

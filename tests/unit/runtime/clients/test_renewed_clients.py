@@ -1,4 +1,4 @@
-"""A client whose credential is renewed keeps what it has under way, as far as the new one allows it."""
+"""A client with a renewed credential keeps the pending calls that the new credential allows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.runtime.outside import Cart, Outside, outside
 from tests.unit.runtime.places import eventually, gates
 
 SOON = 0.2
-"""Seconds for which a client that was let go gets its answers."""
+"""Seconds for which a dismissed client still receives replies."""
 
 
 def link_of(out: Outside, client: Client) -> ClientLink:
@@ -69,7 +69,7 @@ async def test_nobody_else_prolongs_a_connection(tmp_path: Path) -> None:
         assert old._end is not None
         end = old._end.when()
         other = out.client(credential=out.credential("another", ttl=6000))
-        other._uplink._dismissed.add(client._uplink.gateway)  # as if the pledge had been given to it
+        other._uplink._dismissed.add(client._uplink.gateway)  # as if the renewal token had been given to it
         async with other:
             assert await other.ref(Cart, 1).add("tea") == 1
             assert (old.client.name, old._end.when()) == ("web", end)

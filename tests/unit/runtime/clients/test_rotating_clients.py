@@ -1,4 +1,4 @@
-"""A client that has the cluster's secret goes on while that is changed."""
+"""A client that uses the cluster secret keeps working while the secret is rotated."""
 
 from __future__ import annotations
 

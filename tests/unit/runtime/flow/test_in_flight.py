@@ -1,4 +1,4 @@
-"""What waits of peers' messages is counted and held back at its source; answers go on, and nothing deadlocks."""
+"""Backpressure by bytes: senders are held back, replies still flow, and nothing deadlocks."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, Node, NodeConfig, Seeds, handler, submit, tell, using
-from ringcast.runtime.flow import in_flight as inflight
+from ringcast.runtime.flow import in_flight
 from ringcast.runtime.flow.in_flight import LIGHT, Account, InFlight
 from ringcast.runtime.flow.trickle import FEW
 from ringcast.runtime.links.link import Link
@@ -45,7 +45,7 @@ class Slow(Actor, mailbox=10_000):
 
 
 def account_of(place: Place) -> Account:
-    """Return what the owner counts of the caller."""
+    """Return the owner's account for the calling node."""
     return link_of(place.owner, place.node).account
 
 
@@ -57,7 +57,7 @@ def link_of(node: Node, peer: Node) -> Link:
 
 
 class Asked(list[bool]):
-    """What a peer was asked."""
+    """Records the holds and releases sent to a peer."""
 
 
 async def test_an_account_holds_above_its_limit_and_releases_below_three_quarters() -> None:
@@ -104,7 +104,7 @@ async def test_all_are_held_above_the_nodes_limit_and_released_together() -> Non
 
 
 async def test_who_does_not_hold_back_is_refused_until_what_waits_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inflight, "EN_ROUTE", 0)
+    monkeypatch.setattr(in_flight, "EN_ROUTE", 0)
     total = InFlight(10_000)
     account = Account(total, 100, Asked().append)
     account.add(101)
@@ -150,10 +150,10 @@ async def test_messages_wait_at_their_sender_when_too_much_waits_here() -> None:
 
 
 async def flooded(place: Place, actors: int) -> tuple[list[asyncio.Future[Any]], int]:
-    """Tell actors that stand at a gate until the owner holds, and far more then.
+    """Send tells to blocked actors until the owner sends HOLD, then send many more.
 
     Returns:
-        All that was begun, and how many messages have left since the hold.
+        The started calls, and the number of messages sent since the hold.
     """
     slows, link = [place.node.ref(Slow, n) for n in range(actors)], link_of(place.node, place.owner)
     begun: list[asyncio.Future[Any]] = [submit(slow.take, "gate", b"") for slow in slows]
@@ -343,7 +343,7 @@ async def test_who_does_not_hold_back_gets_an_error_and_its_answers(monkeypatch:
     async with a_place(REMOTE, link_in_flight_bytes=LIMIT) as place:
 
         def ignore(link: Link, holder: str, held: bool) -> None:
-            """Go on, whoever asks."""
+            """Ignore every request to hold back."""
 
         monkeypatch.setattr(Link, "hold_back", ignore)
         slows = [place.node.ref(Slow, n) for n in range(12)]
@@ -352,7 +352,7 @@ async def test_who_does_not_hold_back_gets_an_error_and_its_answers(monkeypatch:
             await gates.entered(f"gate {n}")
         calls = [submit(slow.note, BODY) for slow in slows for _ in range(100)]
         await eventually(lambda: account_of(place).is_refusing)
-        assert account_of(place).bytes < 4 * LIMIT + inflight.EN_ROUTE
+        assert account_of(place).bytes < 4 * LIMIT + in_flight.EN_ROUTE
         refused = await raised(place.node.ref(Slow, "idle").note(b""))
         assert isinstance(refused, MailboxFull)
         assert refused.certainty is NOT_SENT

@@ -1,4 +1,4 @@
-"""Queues that are longer than their messages can wait: who is dropped, and who is not. In virtual time."""
+"""Load shedding in overloaded mailboxes, in virtual time."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ LIMIT = 1.0
 
 @dataclass(slots=True)
 class Owner:
-    """An actor whose turns take equally long; it looks at its queue as a drain does, when it has let others go on."""
+    """A model actor with a constant turn time, which checks its queue after yielding to the event loop."""
 
     turn: float
     every: int = 1
-    """Turns after which it looks."""
+    """Turns between checks of the queue."""
     away: float = 0.0
     now: float = 0.0
     begun: int = 0
@@ -31,7 +31,7 @@ class Owner:
     dropped: int = 0
     expired: int = 0
     spare: list[float] = field(default_factory=list[float])
-    """What was left of each limit when the turn was over."""
+    """Seconds remaining for each message when its turn ended."""
 
     def look(self) -> None:
         left = self.queue[-1] - self.now if self.queue else math.inf
@@ -46,7 +46,7 @@ class Owner:
             self.dropped += 1
 
     def serve(self) -> None:
-        """Take one turn, or let a moment pass; then, in time, others go on."""
+        """Run one turn or idle briefly, then yield to the simulated loop when due."""
         if not self.queue:
             self.now += self.turn
             return
@@ -62,7 +62,7 @@ class Owner:
             self.look()
 
     def offered(self, rate: float, seconds: float, limit: float = LIMIT) -> None:
-        """Be sent so many messages a second, evenly, for so long."""
+        """Receive `rate` evenly spaced messages per second for `seconds`."""
         sent, until, begin = 0, self.now + seconds, self.now
         while self.now < until:
             while begin + sent / rate <= self.now:

@@ -1,4 +1,4 @@
-"""Actors that have more to do than they can: who is refused, where, and who is not."""
+"""Load shedding for overloaded actors, at the caller and at the owner."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.outcomes import shed
 from ringcast.runtime.activation.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, Runners
 from ringcast.runtime.codec.exceptions import error_to_wire
-from ringcast.runtime.flow import remote_load as strains
+from ringcast.runtime.flow import remote_load
 from ringcast.runtime.flow.queue_delay import LOOK, NEAR
 from ringcast.runtime.flow.remote_load import CALM, EARLY, ENOUGH, FIRST_PART, HORIZON, PART, RemoteLoad
 from ringcast.runtime.links.calls import Call
@@ -55,7 +55,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(strains, "monotonic", lambda: clock.now)
+    monkeypatch.setattr(remote_load, "monotonic", lambda: clock.now)
     return clock
 
 
@@ -70,7 +70,7 @@ async def answer(calls: list[Call], number: int, error: Exception | None = None)
 
 
 def late(clock: Clock) -> RemoteLoad:
-    """Return the strain of an actor where a limit has passed."""
+    """Return the load estimate of an actor after a timeout."""
     strain = RemoteLoad(clock.now)
     strain.late(clock.now)
     return strain
@@ -199,7 +199,7 @@ async def test_a_refusal_keeps_a_strain_up(clock: Clock) -> None:
 
 
 async def strained(place: Place, busy: Busy, waiting: int = 20) -> list[asyncio.Future[Any]]:
-    """Have an actor stand still, a limit pass there, and so many patient calls wait behind it."""
+    """Block an actor, let one call time out, and queue `waiting` calls with long timeouts."""
     first = submit(busy.wait, "gate")
     await gates.entered("gate")
     assert isinstance(await raised(using(busy, timeout=0.05).note("late")), CallTimeout)
@@ -379,7 +379,7 @@ async def test_a_late_read_only_call_says_nothing_of_the_queue() -> None:
 
 
 async def queued(place: Place, busy: Busy, limits: list[float]) -> tuple[Cell, list[asyncio.Task[Any]]]:
-    """Have calls wait with so many seconds each."""
+    """Queue one call for each timeout in `limits`."""
     await tell(busy.wait, "gate")
     await gates.entered("gate")
     calls = [asyncio.create_task(raised(using(busy, timeout=limit).note(limit))) for limit in limits]

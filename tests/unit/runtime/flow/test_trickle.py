@@ -1,4 +1,4 @@
-"""What of new messages leaves for a node that holds them back: a few for each actor, no more than a reserve in all."""
+"""During a hold, a few messages per actor still pass, within a shared reserve."""
 
 from ringcast.runtime.flow.in_flight import LIGHT, SMALL_BATCH
 from ringcast.runtime.flow.trickle import FEW, Trickle

@@ -31,7 +31,7 @@ class Small(Actor, mailbox=BOUND):
 
 
 def room(place: Place) -> int:
-    """How many messages are surely accepted behind the one that runs."""
+    """Return how many messages are certain to be accepted behind the running one."""
     return WINDOW - 1 if place.is_remote else BOUND
 
 
@@ -123,7 +123,7 @@ async def test_credit_is_refilled_for_ever(there: Place) -> None:
 
 
 async def test_credit_comes_back_for_every_way_that_a_message_can_end(there: Place) -> None:
-    """None of cancels, expiries, errors, read-only turns and ended activations may cost credit for good."""
+    """Cancellations, timeouts, errors, read-only turns and deactivations must not leak credit."""
     small: Any = there.node.ref(Small, "s")
     await tell(small.wait, "gate")
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""Peers that read nothing for a while, and peers whose machine is gone: the first are waited for."""
+"""A connection survives a peer that is too busy to read, but closes when the peer's machine is gone."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere the k
 
 SO_ATTACH_FILTER = 26
 LONGER_THAN_TCP = 6.0
-"""Seconds: a connection once ended after five in which its peer had no room."""
+"""Seconds of not reading: more than the five that a connection's initial TCP timeout allows."""
 SIZE, COUNT = 200_000, 60
 
 
 def vanish(peer: Rogue) -> None:
-    """Have the kernel drop all that comes to a peer, unanswered, as if its machine had lost its power."""
+    """Make the kernel silently drop all packets to a peer, as if its machine had lost power."""
     drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
     sock: socket.socket = peer.writer.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HL", 1, ctypes.addressof(drop_all)))

@@ -1,4 +1,4 @@
-"""Large messages without TLS: read into a basin, whole and unmixed, and small ones as ever after them."""
+"""Without TLS, large messages arrive intact through a reusable buffer, and small ones still follow."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import pytest
 import uvloop
 
 from ringcast import Actor, Node, Seeds
-from ringcast.runtime.transport import large_reads as intake
+from ringcast.runtime.transport import large_reads
 from ringcast.runtime.transport.large_messages import JOINED, REST, LargeOutgoing
 from ringcast.runtime.transport.large_reads import BASIN, SPARE, LargeReads
 
 PARTS = 900_000
-"""Bytes of buffers of which several make a message that does not fit into a basin."""
+"""Size of one part. A message with several does not fit into a read buffer."""
 
 
 class Mirror(Actor):
@@ -70,8 +70,8 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
         assert handed == ["LargeReads"], "the next large message finds it in place"
         assert await mirror.size(b"x") == 1
         assert handed == ["LargeReads", "Connection"]
-    assert 0 < len(intake._spare) <= SPARE
-    assert all(len(basin) == BASIN for basin in intake._spare)
+    assert 0 < len(large_reads._spare) <= SPARE
+    assert all(len(basin) == BASIN for basin in large_reads._spare)
 
 
 def test_a_piece_goes_across_buffers_and_leaves_no_crumbs() -> None:

@@ -1,4 +1,4 @@
-"""A member that was taken over: what a connection takes of it, and for how long."""
+"""The size and time limits that a connection enforces on a compromised member."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def piece(number: int, data: bytes) -> bytes:
 
 @dataclass
 class Rogue:
-    """A peer that has shaken hands, and then says what the test says."""
+    """A peer that completes the handshake and then sends the test's bytes."""
 
     node: Node
     reader: asyncio.StreamReader
@@ -80,11 +80,11 @@ class Rogue:
         self.say(*([wire.DEFINE, n, ECHO, name, False, None] for n, name in ((1, "say"), (2, "make"))))
 
     async def answer(self) -> list[Any]:
-        """Return the next frame that is about a call, and forget what came in the same batch."""
+        """Return the next frame about a call, discarding the rest of its batch."""
         return (await self.answers(1))[0]
 
     async def answers(self, count: int) -> list[list[Any]]:
-        """Return so many frames that are about calls, and what came in the same batch as the last of them."""
+        """Return at least `count` frames about calls, reading whole batches."""
         found: list[list[Any]] = []
         async with asyncio.timeout(5):
             while len(found) < count:
@@ -104,7 +104,7 @@ class Rogue:
 
 @asynccontextmanager
 async def rogue(node: Node) -> AsyncIterator[Rogue]:
-    """Shake hands as a member would; this is the one place that knows how."""
+    """Connect to the node with a member's handshake."""
     reader, writer = await dial_as(trust_like(node, PEER), node, LINKS)
     hello = node._parts.peers._hello(node.id)
     writer.write(batch(packed({**hello, "node": PEER, "to_incarnation": 0, "dials": next(_dials)})))
@@ -117,7 +117,7 @@ async def rogue(node: Node) -> AsyncIterator[Rogue]:
 
 
 async def alive(node: Node) -> None:
-    """Fail if the node's other work has suffered."""
+    """Assert that the node still serves calls."""
     async with asyncio.timeout(2):
         assert await node.ref(Echo, "other").say(1) == 1
 

@@ -1,4 +1,4 @@
-"""Connections that prove nothing: few at a time, and nobody else waits for them."""
+"""Unauthenticated connections are limited in number and do not delay others."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Echo(Actor):
 
 @asynccontextmanager
 async def half_open(node: Node, channel: bytes, count: int) -> AsyncIterator[list[Streams]]:
-    """Open connections that say what they want, and then nothing."""
+    """Open connections that send the preamble and nothing more."""
     streams = [await dial(node) for _ in range(count)]
     for _, writer in streams:
         writer.write(preamble(channel))
@@ -45,7 +45,7 @@ async def hung_up(reader: asyncio.StreamReader) -> None:
 
 
 def shaking(node: Node, channel: bytes) -> int:
-    """Return how many connections are at their handshake."""
+    """Return the number of pending handshakes."""
     counts: dict[bytes, Callable[[], int]] = {
         LINKS: lambda: len(list(node._parts.peers._greeting)),
         CLIENTS: lambda: len(list(node._parts.gateway._greeting)),
@@ -125,7 +125,7 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 
 class Far(socket.socket):
-    """A socket whose other end is somewhere else, as far as it says."""
+    """A socket that reports a made-up peer address."""
 
     host = "192.0.2.1"
 
