@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..flow.in_flight import Account, InFlight
-from .pace import Ration
+from .pace import TimeQuota
 
 
 class Budget:
@@ -20,14 +20,14 @@ class Budget:
         self.calls = 0
         self.bytes = 0
         """The sum of the connections' accounts: arguments of pending calls, and announced large messages."""
-        self.ration = Ration(share)
+        self.quota = TimeQuota(share)
 
     def is_unused(self, now: float) -> bool:
         """Return whether the budget equals a new one and can be discarded."""
-        return not self.links and not self.calls and self.ration.is_full(now)
+        return not self.links and not self.calls and self.quota.is_full(now)
 
 
-class Part(Account):
+class ClientAccount(Account):
     """The account of one client connection. Every change also applies to the shared `Budget`."""
 
     def __init__(self, budget: Budget, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:

@@ -99,8 +99,8 @@ class Client:
         if not where:
             raise ConfigError("a client takes the address of at least one node, such as Client(['10.0.0.5:7400'])")
         set_up_logs()
-        papers = ClientCredentials(credential, secret, cluster)
-        self.name = papers.credential().identity.name
+        credentials = ClientCredentials(credential, secret, cluster)
+        self.name = credentials.credential().identity.name
         me = f"client-{self.name}-{uuid.uuid4().hex[:6]}"
         self._router = router = _Router(me, ask_timeout)
         router.stopped = f"client {self.name} is not connected; use `async with client:`"
@@ -128,7 +128,7 @@ class Client:
         self._connect_timeout = connect_timeout
         self._uplink = Uplink(
             cast("list[str | Source]", where),
-            papers,
+            credentials,
             router,
             partial(Connection, window=WINDOW_BYTES, limits=limits),
             max_message_bytes,
@@ -251,8 +251,8 @@ def _raise_refusal(uplink: Uplink) -> None:
     Raises:
         HandshakeRefused: With the reason for each address.
     """
-    answered = [error for error in uplink.troubles.values() if not isinstance(error, (OSError, Unreachable))]
-    if answered and not uplink.gateway.is_up and len(uplink.troubles) == len(uplink.addresses):
+    answered = [error for error in uplink.errors.values() if not isinstance(error, (OSError, Unreachable))]
+    if answered and not uplink.gateway.is_up and len(uplink.errors) == len(uplink.addresses):
         raise HandshakeRefused(f"no node accepts this client: {uplink.explain()}")
 
 

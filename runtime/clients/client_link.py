@@ -27,10 +27,10 @@ from ..links.link import Link
 from ..links.sealed_calls import PASSING, check_exposed, named_message, packed_caller
 from ..transport import frames as wire
 from ..transport.connection import Connection
-from .budget import Part
+from .budget import ClientAccount
 from .call_frame import CallFrame, frame_of, unpacker
 from .pace import LONG
-from .relayed_call import Receipt, Relayed
+from .relayed_call import Receipt, RelayedCall
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -72,12 +72,12 @@ class ClientLink(Link):
         self.client = client
         self.budget = gateway.budget_of(client)
         limit = gateway.config.client_in_flight_bytes
-        self.account = Part(self.budget, gateway.router.in_flight, limit, self._ask_to_hold)
+        self.account = ClientAccount(self.budget, gateway.router.in_flight, limit, self._ask_to_hold)
         self.budget.links.add(self)
-        self.ration = self.budget.ration
-        self.under_way: set[Relayed] = set()
+        self.quota = self.budget.quota
+        self.under_way: set[RelayedCall] = set()
         self._packed = packed_caller(client)
-        self._asked: dict[int, Relayed] = {}
+        self._asked: dict[int, RelayedCall] = {}
         self._pending: deque[list[Any]] = deque()
         self._owed: dict[tuple[str, Any, str | None], int] = {}
         self._weighing: Generator[None, None, None] | None = None
@@ -86,11 +86,11 @@ class ClientLink(Link):
         """Whether reading is paused."""
         self._end: asyncio.TimerHandle | None = None
         """The timer that dismisses the client or closes the connection."""
-        self._farewell = "the client closed the connection"
-        self._closes: str | None = None
+        self._bye_reason = "the client closed the connection"
+        self._deferred_close: str | None = None
         """The reason for a close that is deferred until the queued frames are written."""
         self._has_left = False
-        self.pledge = secrets.token_hex(16)
+        self.renewal_token = secrets.token_hex(16)
         """A secret with which the client proves, on a later connection, that it owns this one."""
 
     def up(self, connection: Connection, codec: Codec, max_message: int) -> None:
@@ -127,7 +127,7 @@ class ClientLink(Link):
             self._end.cancel()
         self._end = self.loop.call_later(max(end - time(), 0.0), self.dismiss, why)
 
-    def rest_on(self, client: Identity, end: float) -> None:
+    def extend_until(self, client: Identity, end: float) -> None:
         """Keep the connection open for pending replies until the client's new certificate expires at `end`."""
         self.client = client
         self.expire_at(end)
@@ -137,7 +137,7 @@ class ClientLink(Link):
         if self._end is not None:
             self._end.cancel()
         self._end = self.loop.call_later(seconds, self.close, why)
-        self._farewell = why
+        self._bye_reason = why
         self.send_frame([wire.BYE, why])
 
     def close(self, why: str) -> None:
@@ -145,7 +145,7 @@ class ClientLink(Link):
         if self.connection is not None:
             self.flush()
             if self._out:
-                self._closes = why  # deferred until the lease is renewed or lost
+                self._deferred_close = why  # deferred until the lease is renewed or lost
             else:
                 self.down(self.connection, why)
 
@@ -160,19 +160,19 @@ class ClientLink(Link):
         self._close_now()
 
     def _close_now(self) -> None:
-        if self._closes is not None:
-            self.close(self._closes)
+        if self._deferred_close is not None:
+            self.close(self._deferred_close)
 
-    def _taken_leave(self) -> None:
+    def _on_bye(self) -> None:
         """Handle the client's BYE: close as soon as no ask is pending."""
         self._has_left = True
         if not self._asked:
-            self.close(self._farewell)
+            self.close(self._bye_reason)
 
     def spend(self, seconds: float) -> None:
         """Charge time spent outside a step to the client's quota, if it exceeds `LONG`."""
         if seconds > LONG:
-            self.ration.spend(seconds, monotonic())
+            self.quota.spend(seconds, monotonic())
 
     def spend_on(self, sealed: Any) -> None:
         """Charge the estimated time for sealing a reply."""
@@ -181,7 +181,7 @@ class ClientLink(Link):
 
     # ---- pending calls -------------------------------------------------------------------------------
 
-    def over(self, call: Relayed) -> None:
+    def over(self, call: RelayedCall) -> None:
         """Release the resources of a call that has ended."""
         if call not in self.under_way:
             return
@@ -191,7 +191,7 @@ class ClientLink(Link):
         self.budget.calls -= 1
         call.receipt.set_result(None)
         if self._has_left and not self._asked:
-            self.loop.call_soon(self.close, self._farewell)  # after the reply has been queued
+            self.loop.call_soon(self.close, self._bye_reason)  # after the reply has been queued
 
     def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
         """Return the credit for one message. Grants are batched per event loop iteration."""
@@ -205,12 +205,12 @@ class ClientLink(Link):
         for (class_name, key, node), count in owed.items():
             self.send_frame([wire.GRANT, class_name, key, node, count])
 
-    def abandon(self, call: Relayed) -> None:
+    def abandon(self, call: RelayedCall) -> None:
         """Cancel a call without notifying the client."""
         self.over(call)
         self._router.abandon(call.number)
 
-    def withdraw(self, call: Relayed, error: NotAllowed) -> None:
+    def withdraw(self, call: RelayedCall, error: NotAllowed) -> None:
         """Fail and cancel a call that the client is no longer authorized to make."""
         call.fail(error)
         self._router.abandon(call.number)
@@ -261,7 +261,7 @@ class ClientLink(Link):
         if self._pending or self._weighing is not None:
             return True
         if self._is_held:
-            self._read_on()
+            self._resume()
         return False
 
     def hold(self) -> None:
@@ -271,23 +271,23 @@ class ClientLink(Link):
             self._is_held = True
             connection.transport.pause_reading()
             if not self._pending and self._weighing is None:
-                self._read_on()
+                self._resume()
 
-    def _read_on(self) -> None:
+    def _resume(self) -> None:
         connection = self.connection
         if connection is None or connection.transport is None:
             return
         if connection.is_paused:
-            self.gateway.host.background(self._read_on_drained())
+            self.gateway.host.background(self._resume_when_drained())
         else:
             self._is_held = False
             connection.transport.resume_reading()
 
-    async def _read_on_drained(self) -> None:
+    async def _resume_when_drained(self) -> None:
         """Resume reading once the write buffer has drained."""
         await self.drained()
         if self._is_held and not self._pending and self._weighing is None:
-            self._read_on()
+            self._resume()
 
     def _take(self, frame: list[Any]) -> None:
         match frame:
@@ -311,7 +311,7 @@ class ClientLink(Link):
             case [wire.ACK, int() as count] if self.connection is not None and count > 0:
                 self.connection.acknowledged(count)
             case [wire.BYE]:
-                self._taken_leave()
+                self._on_bye()
             case [wire.HOLD, *_]:
                 pass  # answers are not held back
             case _:
@@ -336,7 +336,7 @@ class ClientLink(Link):
         finally:
             self._weighing = None
         if weight > config.client_decoded_bytes:
-            self._turn_down(
+            self._refuse_call(
                 frame,
                 CodecError(
                     f"{frame}: its arguments are more than a client may send at once, {config.client_max_values} "
@@ -356,13 +356,13 @@ class ClientLink(Link):
             message = self._admitted(frame)
             route = self._router.routes.to(frame.class_name, frame.key, frame.node)
         except (NotAllowed, CallError) as error:
-            self._turn_down(frame, error)
+            self._refuse_call(frame, error)
             return
         self.gateway.route_used(route)
         self.gateway.review()
         router = self._router
         number = router.number = router.number + 1
-        call = Relayed(loop=self.loop)
+        call = RelayedCall(loop=self.loop)
         call.number = number
         call.deadline = _deadline(frame, message)
         call.route = route
@@ -386,12 +386,12 @@ class ClientLink(Link):
         once = None if frame.idempotency_key is None else f"client {self.client.name}: {frame.idempotency_key}"
         meta = [frame.sealed, self._packed, not asked, None, None, 0, once]
         names = frame.class_name, frame.method
-        self._send_on(
+        self._forward(
             call, route, [wire.FOR_CLIENT, number, *names, frame.key, frame.ttl_ms, router.routes.view_number, meta]
         )
         router.limits.watch()
 
-    def _send_on(self, call: Relayed, route: Route, head: list[Any]) -> None:
+    def _forward(self, call: RelayedCall, route: Route, head: list[Any]) -> None:
         if route.link is None:
             self.incoming.for_client(None, head)
             return
@@ -444,7 +444,7 @@ class ClientLink(Link):
             node=self.node_id,
         )
 
-    def _turn_down(self, frame: CallFrame, error: RingcastError) -> None:
+    def _refuse_call(self, frame: CallFrame, error: RingcastError) -> None:
         if isinstance(error, NotAllowed):
             self.gateway.guard.refused += 1
             self.log.debug("a call was refused", client=self.client.name, reason=str(error))

@@ -34,8 +34,8 @@ from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .budget import Budget
 from .client_link import ClientLink
-from .pace import Pace, PacedTunnel, Ration
-from .relayed_call import Relayed
+from .pace import Pace, PacedTunnel, TimeQuota
+from .relayed_call import RelayedCall
 from .uplink import check_protocol
 
 if TYPE_CHECKING:
@@ -83,8 +83,8 @@ class Gateway:
         self._budgets: dict[str, Budget] = {}
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
-        self._greeting = PendingHandshakes(config, lambda: host.kinds.members)
-        self._review = None if guard._authorize is None else Review(host, self._ask_again)
+        self._handshakes = PendingHandshakes(config, lambda: host.kinds.members)
+        self._review = None if guard._authorize is None else Review(host, self._reauthorize_all)
         self._is_leaving = False
         self._gone = asyncio.Event()
         self.log = get_logger("ringcast").bind(node=trust.node_id)
@@ -112,18 +112,18 @@ class Gateway:
         connection = Connection(
             self._opened, self._greeted, self._ended, config.bulk_window_bytes, PeerLimits.for_clients(config)
         )
-        self._greeting.add(connection, sock)
+        self._handshakes.add(connection, sock)
         try:
-            protocol = PacedTunnel(context, connection, self.pace, Ration(config.client_share))
+            protocol = PacedTunnel(context, connection, self.pace, TimeQuota(config.client_share))
             raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, sock)
             await asyncio.sleep(config.handshake_timeout)
-            if connection in self._greeting:
+            if connection in self._handshakes:
                 raw.abort()
         except OSError as error:
             self.log.debug("a client's connection ended before its handshake", error=str(error))
             sock.close()
         finally:
-            self._greeting.discard(connection)
+            self._handshakes.discard(connection)
 
     def _opened(self, connection: Connection) -> None:
         assert connection.transport is not None
@@ -134,7 +134,7 @@ class Gateway:
             if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
-            self._turn_away(connection, error)
+            self._refuse_connection(connection, error)
 
     def _check_room(self, identity: Identity) -> None:
         if self._is_leaving:
@@ -149,8 +149,8 @@ class Gateway:
                 f"client_connections_each={self.config.client_connections_each}) allows no more: try another node"
             )
 
-    def _turn_away(self, connection: Connection, error: HandshakeRefused) -> None:
-        self._greeting.discard(connection)
+    def _refuse_connection(self, connection: Connection, error: HandshakeRefused) -> None:
+        self._handshakes.discard(connection)
         self.log.warning("refused a client", reason=str(error))
         if connection.transport is not None:
             connection.transport.write(framed({"refused": str(error)}))
@@ -159,7 +159,7 @@ class Gateway:
     def _greeted(self, connection: Connection, hello: dict[str, Any]) -> None:
         identity, transport = connection.identity, connection.transport
         assert transport is not None
-        if identity is None or connection not in self._greeting:  # already refused, but still sending
+        if identity is None or connection not in self._handshakes:  # already refused, but still sending
             connection.close()
             return
         try:
@@ -168,12 +168,12 @@ class Gateway:
             if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
-            self._turn_away(connection, error)
+            self._refuse_connection(connection, error)
             return
-        self._greeting.discard(connection)
+        self._handshakes.discard(connection)
         theirs, ours = hello.get("max_message"), self.config.client_max_message_bytes
         limit = min(theirs, ours) if isinstance(theirs, int) and theirs > 0 else ours
-        link, end = ClientLink(self, identity), _end_of(transport.get_extra_info("ssl_object"))
+        link, end = ClientLink(self, identity), _expiry_of(transport.get_extra_info("ssl_object"))
         self._renew(hello.get("renews"), identity, end)
         answer = {
             "protocol": list(wire.PROTOCOL),
@@ -181,31 +181,31 @@ class Gateway:
             "node": self.trust.node_id,
             "max_message": limit,
             "in_flight": self.config.client_in_flight_bytes,
-            "pledge": link.pledge,
+            "pledge": link.renewal_token,
         }
         transport.write(framed(answer))
         room = hello.get("in_flight")
         connection.room = room if isinstance(room, int) else 0
         assert isinstance(transport, PacedTunnel)
-        transport.ration = link.ration
+        transport.quota = link.quota
         self.links.add(link)
         link.up(connection, self.codec, limit)
         link.send_frame([wire.AUTHORITIES, self._authorities])
         link.expire_at(end)
         self.log.info("client connected", client=str(identity), clients=len(self.links))
 
-    def _renew(self, pledges: object, client: Identity, end: float) -> None:
+    def _renew(self, tokens: object, client: Identity, end: float) -> None:
         """Extend a client's earlier connections, and authorize their pending calls against the new credential."""
-        if not isinstance(pledges, list):
+        if not isinstance(tokens, list):
             return
         for link in list(self.links):
-            if link.pledge in pledges and link.client.name == client.name:
-                link.rest_on(client, end)
+            if link.renewal_token in tokens and link.client.name == client.name:
+                link.extend_until(client, end)
                 for call in list(link.under_way):
-                    self._ask_about(link, call)
+                    self._reauthorize(link, call)
 
     def _ended(self, connection: Connection, why: str) -> None:
-        self._greeting.discard(connection)
+        self._handshakes.discard(connection)
         link = connection.link
         if isinstance(link, ClientLink):
             link.down(connection, why)
@@ -244,15 +244,15 @@ class Gateway:
         if self._review is not None:
             self._review.begin()
 
-    def _ask_again(self) -> Iterator[bool]:
+    def _reauthorize_all(self) -> Iterator[bool]:
         """Recheck the authorization of each pending call; see `Review`."""
         for link in list(self.links):
             for call in list(link.under_way):
                 if call in link.under_way:
-                    self._ask_about(link, call)
+                    self._reauthorize(link, call)
                 yield True
 
-    def _ask_about(self, link: ClientLink, call: Relayed) -> None:
+    def _reauthorize(self, link: ClientLink, call: RelayedCall) -> None:
         """Cancel a call if its client is no longer authorized to make it."""
         route, method = call.route, call.message.name
         error = refusal(self.guard, link.client, route.kind.name, route.key, method)
@@ -286,7 +286,7 @@ class Gateway:
 
     def stop(self) -> None:
         """Close all remaining connections."""
-        for connection in list(self._greeting):
+        for connection in list(self._handshakes):
             connection.abort("the node has left")
         for link in list(self.links):
             link.close(f"node {self.trust.node_id} has left its cluster")
@@ -297,7 +297,7 @@ _DROPPED = (
 )
 
 
-def _end_of(tls: ssl.SSLObject) -> float:
+def _expiry_of(tls: ssl.SSLObject) -> float:
     """Return the Unix time at which the peer's certificate expires."""
     certificate = tls.getpeercert()
     assert certificate

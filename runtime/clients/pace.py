@@ -36,11 +36,11 @@ CHUNK = 16 * 1024
 LONG = 0.001
 """Steps longer than this many seconds are charged to the quota."""
 
-AT_ONCE = 0.01
+BURST = 0.01
 """Burst allowance: seconds of long steps available to an idle client, enough for a few large messages."""
 
 
-class Ration:
+class TimeQuota:
     """A rate limit on the event loop time used by the long steps of one credential."""
 
     def __init__(self, share: float) -> None:
@@ -54,7 +54,7 @@ class Ration:
 
     def wait(self, now: float) -> float:
         """Return the seconds until the next step is allowed; zero or less if it is allowed now."""
-        return self._paid_until - now - AT_ONCE / self._share
+        return self._paid_until - now - BURST / self._share
 
     def is_full(self, now: float) -> bool:
         """Return whether the quota has fully recovered."""
@@ -65,7 +65,7 @@ class Stepper(Protocol):
     """Client input that `Pace` can process in steps."""
 
     @property
-    def ration(self) -> Ration:
+    def quota(self) -> TimeQuota:
         """The quota that long steps are charged to."""
         ...
 
@@ -92,13 +92,13 @@ class Pace:
 
     def enter(self, client: Stepper) -> None:
         """Queue a client that has work and is not queued yet, and run steps if the slice has time left."""
-        self._line_up(client)
+        self._enqueue(client)
         if not self._is_open:
             self._open()
         if not self._is_running:
             self._run()
 
-    def _line_up(self, client: Stepper) -> None:
+    def _enqueue(self, client: Stepper) -> None:
         self._waiting.append(client)
         self._unheld[client] = None
 
@@ -126,8 +126,8 @@ class Pace:
 
     def _step(self, client: Stepper, now: float) -> None:
         self._unheld.pop(client, None)
-        ration = client.ration  # read first: the last handshake step switches to the credential's quota
-        wait = ration.wait(now)
+        quota = client.quota  # read first: the last handshake step switches to the credential's quota
+        wait = quota.wait(now)
         if wait > 0:
             client.hold()
             asyncio.get_running_loop().call_later(wait, self.enter, client)
@@ -135,10 +135,10 @@ class Pace:
         young = gc.get_count()[-1]
         began = thread_time()
         if client.step():
-            self._line_up(client)
+            self._enqueue(client)
         took = thread_time() - began
         if took > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
-            ration.spend(took, now)
+            quota.spend(took, now)
 
 
 class PacedTunnel(Tunnel):
@@ -148,38 +148,38 @@ class PacedTunnel(Tunnel):
         quota: The quota for its steps. The credential's quota replaces it after the handshake.
     """
 
-    def __init__(self, context: ssl.SSLContext, inside: asyncio.Protocol, pace: Pace, ration: Ration) -> None:
+    def __init__(self, context: ssl.SSLContext, inside: asyncio.Protocol, pace: Pace, quota: TimeQuota) -> None:
         """Create the tunnel, with `quota` for the handshake."""
         super().__init__(context, inside, is_server=True)
-        self.ration = ration
+        self.quota = quota
         self._pace = pace
-        self._unopened: deque[bytes] = deque()
-        self._is_in_line = False
+        self._encrypted: deque[bytes] = deque()
+        self._is_queued = False
         self._is_wanted = True
         self._is_reading = True
 
     def data_received(self, data: bytes) -> None:
         """Queue received data, and process it immediately if the slice has time left."""
-        self._unopened.extend(data[start : start + CHUNK] for start in range(0, len(data), CHUNK))
+        self._encrypted.extend(data[start : start + CHUNK] for start in range(0, len(data), CHUNK))
         self._enter()
-        if self._unopened:
+        if self._encrypted:
             self.hold()
 
     def _enter(self) -> None:
-        if self._unopened and self._is_wanted and not self._is_in_line:
-            self._is_in_line = True
+        if self._encrypted and self._is_wanted and not self._is_queued:
+            self._is_queued = True
             self._pace.enter(self)
 
     def step(self) -> bool:
         """Decrypt and deliver one chunk. Return whether another step can follow."""
         if self._is_wanted:
-            self._open_one(self._unopened.popleft())
-        if not self._unopened:
-            self._read_on()
-        self._is_in_line = self._is_wanted and bool(self._unopened)
-        return self._is_in_line
+            self._decrypt(self._encrypted.popleft())
+        if not self._encrypted:
+            self._resume()
+        self._is_queued = self._is_wanted and bool(self._encrypted)
+        return self._is_queued
 
-    def _open_one(self, data: bytes) -> None:
+    def _decrypt(self, data: bytes) -> None:
         if self.is_closing():
             return
         try:
@@ -195,7 +195,7 @@ class PacedTunnel(Tunnel):
             self._is_reading = False
             super().pause_reading()
 
-    def _read_on(self) -> None:
+    def _resume(self) -> None:
         if not self._is_reading:
             self._is_reading = True
             super().resume_reading()

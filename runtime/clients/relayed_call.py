@@ -43,17 +43,17 @@ class Requester(Protocol):
     def spend_on(self, sealed: Any) -> None:
         """Charge the estimated time for sealing a reply."""
 
-    def over(self, call: Relayed) -> None:
+    def over(self, call: RelayedCall) -> None:
         """Release the resources of a call that has ended."""
 
-    def abandon(self, call: Relayed) -> None:
+    def abandon(self, call: RelayedCall) -> None:
         """Cancel a call without notifying the client."""
 
 
 class Receipt(asyncio.Future[None]):
     """A future that returns the client's credit once its message has been accepted or refused."""
 
-    def __init__(self, call: Relayed) -> None:
+    def __init__(self, call: RelayedCall) -> None:
         """Create the receipt for `call`."""
         super().__init__(loop=call.get_loop())
         self._call = call
@@ -71,7 +71,7 @@ class Receipt(asyncio.Future[None]):
         self._call.fail(exception)
 
 
-class Relayed(Call):
+class RelayedCall(Call):
     """A call that this node makes for a client. Its outcome is forwarded to the client."""
 
     __slots__ = ("asked", "client", "has_answer", "receipt", "size")

@@ -52,9 +52,9 @@ IN_FLIGHT_BYTES = 64 << 20
 """Maximum bytes of large replies in flight to a client."""
 DAY = 24 * 3600.0
 """Seconds after which the client reconnects to verify the node's certificate again, unless it expires sooner."""
-_PLEDGES = 100
+_MAX_RENEWAL_TOKENS = 100
 """Maximum renewal tokens in one hello."""
-LAST_WORDS = 1.0
+FLUSH_TIMEOUT = 1.0
 """Seconds that closing the client waits for large messages to be sent."""
 
 
@@ -77,7 +77,7 @@ class GatewayLink(Link):
         self._uplink = uplink
         self.address = ""
         """The address used to connect to the node."""
-        self.pledge = ""
+        self.renewal_token = ""
         """Proves to the node that this client owns the connection. Empty if the node does not support renewal."""
         self.shown = b""
         """The client certificate presented on this connection."""
@@ -150,7 +150,7 @@ class GatewayLink(Link):
                 self.connection.acknowledged(count)
             case [wire.AUTHORITIES, bytes() as nodes]:
                 if self.identity is not None and self.identity.allow is None:  # only from unrestricted nodes
-                    self._uplink.papers.learn(nodes)
+                    self._uplink.credentials.learn(nodes)
             case [wire.HOLD, bool() as held]:
                 self.hold_back("peer", held)
             case [wire.BYE, *reason]:
@@ -176,7 +176,7 @@ class Uplink:
     def __init__(
         self,
         where: Sequence[str | Source],
-        papers: ClientCredentials,
+        credentials: ClientCredentials,
         router: Router,
         make_connection: Callable[..., Connection],
         max_message_bytes: int,
@@ -186,7 +186,7 @@ class Uplink:
         Raises:
             ConfigError: If an address is malformed.
         """
-        self.papers = papers
+        self.credentials = credentials
         self.router = router
         self.sources = [place for place in where if not isinstance(place, str)]
         self.addresses: list[str] = []
@@ -200,7 +200,7 @@ class Uplink:
         self.gateway: GatewayLink
         self.node: str | None = None
         """The id of the connected node."""
-        self.troubles: dict[str, Exception] = {}
+        self.errors: dict[str, Exception] = {}
         """The last connection error for each address."""
         self.changed = asyncio.Event()
         """Set after connecting, and after each round in which all addresses failed."""
@@ -211,7 +211,7 @@ class Uplink:
         """Old links kept open only for pending replies."""
         self._stopped = False
         self._rng = random.Random()
-        self.log = get_logger("ringcast").bind(client=papers.credential().identity.name)
+        self.log = get_logger("ringcast").bind(client=credentials.credential().identity.name)
 
     def link(self, node_id: str) -> Link:
         """Return the gateway link, whatever the node."""
@@ -240,21 +240,21 @@ class Uplink:
 
     async def _dial(self) -> None:
         """Try each address in turn, with exponential backoff between rounds."""
-        delay, said = FIRST_RETRY, ""
+        delay, logged = FIRST_RETRY, ""
         while not self._stopped:
             for address in self._in_order():
                 try:
                     await self._attempt(address)
                 except (HandshakeRefused, ConfigError, OSError, TimeoutError, Unreachable) as error:
-                    self.troubles[address] = error
+                    self.errors[address] = error
                     self.gateway.trouble = self.explain()
                 else:
-                    self.troubles.clear()
+                    self.errors.clear()
                     self.changed.set()
                     return
             self.changed.set()
-            if (why := self.explain()) != said:
-                said = why
+            if (why := self.explain()) != logged:
+                logged = why
                 self.log.warning("no node is connected; dialling goes on", reason=why)
             await asyncio.sleep(delay * (0.75 + self._rng.random() / 2))
             delay = min(delay * 2, LAST_RETRY)
@@ -263,15 +263,15 @@ class Uplink:
         """Return the addresses shuffled, starting with nodes that need to see a renewed certificate."""
         waiting: set[str] = set()
         with contextlib.suppress(ConfigError):  # `_attempt` reports the error
-            shown = self.papers.credential().leaf.certificate
-            waiting = {link.address for link in self._dismissed if link.pledge and link.shown != shown}
+            shown = self.credentials.credential().leaf.certificate
+            waiting = {link.address for link in self._dismissed if link.renewal_token and link.shown != shown}
         return sorted(self._rng.sample(self.addresses, len(self.addresses)), key=lambda one: one not in waiting)
 
     def explain(self) -> str:
         """Return a readable explanation of why no node is connected."""
         if not self.addresses:
             return "no address of a node is known"
-        return "; ".join(f"{address}: {error or type(error).__name__}" for address, error in self.troubles.items())
+        return "; ".join(f"{address}: {error or type(error).__name__}" for address, error in self.errors.items())
 
     async def _attempt(self, address: str) -> None:
         """Connect to one node and complete the handshake."""
@@ -284,18 +284,18 @@ class Uplink:
             nonlocal identity
             assert connection.transport is not None
             try:
-                connection.identity = identity = self._node_behind(connection.transport.get_extra_info("ssl_object"))
+                connection.identity = identity = self._node_identity(connection.transport.get_extra_info("ssl_object"))
             except HandshakeRefused as error:
                 refuse(connection, error)
                 return
             hello: dict[str, object] = {
                 "protocol": list(wire.PROTOCOL),
-                "cluster": self.papers.cluster,
+                "cluster": self.credentials.cluster,
                 "max_message": self._max_message,
                 "in_flight": IN_FLIGHT_BYTES,
             }
-            if pledges := [link.pledge for link in self._dismissed if link.pledge]:
-                hello["renews"] = pledges[:_PLEDGES]
+            if tokens := [link.renewal_token for link in self._dismissed if link.renewal_token]:
+                hello["renews"] = tokens[:_MAX_RENEWAL_TOKENS]
             connection.transport.write(framed(hello))
 
         def refuse(connection: Connection, error: Exception) -> None:
@@ -315,13 +315,13 @@ class Uplink:
             self.node = node
             self.gateway.peer = node
             self.gateway.address, self.gateway.shown = address, shown
-            self.gateway.pledge = str(hello.get("pledge", ""))
+            self.gateway.renewal_token = str(hello.get("pledge", ""))
             connection.room = room
             self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message))
             self.log.debug("connected", node=node, address=address)
             assert identity is not None, "a connected node has presented a certificate"
             link, left = self.gateway, max(identity.until - time.time(), 0.0)
-            loop.call_later(min(left, DAY), self._look_again, link, connection)
+            loop.call_later(min(left, DAY), self._reverify, link, connection)
             answer.set_result(None)
 
         def closed(connection: Connection, why: str) -> None:
@@ -332,8 +332,8 @@ class Uplink:
                 answer.set_exception(kind(why))
 
         connection = self._make_connection(opened, greet, closed)
-        shown = self.papers.credential().leaf.certificate
-        protocol = Tunnel(self.papers.dialling(), connection, prologue=preamble(CLIENTS))
+        shown = self.credentials.credential().leaf.certificate
+        protocol = Tunnel(self.credentials.dialling(), connection, prologue=preamble(CLIENTS))
         raw: asyncio.Transport | None = None
         try:
             async with asyncio.timeout(HANDSHAKE):
@@ -347,7 +347,7 @@ class Uplink:
             if answer.done() and not answer.cancelled():
                 answer.exception()
 
-    def _node_behind(self, tls: ssl.SSLObject) -> Identity:
+    def _node_identity(self, tls: ssl.SSLObject) -> Identity:
         """Return the identity in the node's certificate.
 
         Raises:
@@ -358,11 +358,13 @@ class Uplink:
         der = tls.getpeercert(True)
         assert der is not None, "TLS has verified it"
         identity = identity_of(der)
-        if identity.role != NODE or identity.cluster != self.papers.cluster:
-            raise HandshakeRefused(f"it is {identity}, and this client's credential is for {self.papers.cluster!r}")
+        if identity.role != NODE or identity.cluster != self.credentials.cluster:
+            raise HandshakeRefused(
+                f"it is {identity}, and this client's credential is for {self.credentials.cluster!r}"
+            )
         return identity
 
-    def _look_again(self, link: GatewayLink, connection: Connection) -> None:
+    def _reverify(self, link: GatewayLink, connection: Connection) -> None:
         """Move new calls to a fresh connection, so that the node's certificate is verified again."""
         if link.connection is connection and link is self.gateway:
             self.dismissed(link, "the node's certificate has expired or is due to be verified again")
@@ -390,7 +392,7 @@ class Uplink:
     async def flushed(self) -> None:
         """Wait up to `FLUSH_TIMEOUT` seconds for large messages to be sent."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LAST_WORDS):
+            async with asyncio.timeout(FLUSH_TIMEOUT):
                 while self.gateway.owes:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
 

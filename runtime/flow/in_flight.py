@@ -36,7 +36,7 @@ EN_ROUTE: Final = 16 << 20
 _STEP: Final = 1 << 20
 """Bytes by which an account may grow before all accounts are added up again."""
 
-_AGAIN: Final = 0.05
+_RECHECK_EVERY: Final = 0.05
 """Seconds between checks of the limits while any peer is held."""
 
 GRANT_EVERY: Final = 128
@@ -135,9 +135,9 @@ class Account:
         self._total.look()
         if not self.is_held and self.bytes > self.limit:
             self.hold()
-        self.judge()
+        self.update_refusing()
 
-    def judge(self) -> None:
+    def update_refusing(self) -> None:
         """Decide whether to refuse the peer's new messages."""
         too_much = self.bytes > self._at_hold + 2 * self.limit + EN_ROUTE
         self.is_refusing = self.is_held and (too_much or self._total.is_flooded)
@@ -198,7 +198,7 @@ class InFlight:
             for account in list(self.accounts):
                 if account.bytes and not account.is_held:
                     account.hold()
-                account.judge()
+                account.update_refusing()
             return
         self._is_over = self.is_flooded = False
         for account in list(self.accounts):
@@ -209,13 +209,13 @@ class InFlight:
         """Count a hold and start periodic checks, since other accounts draining can also end the hold."""
         self.held += 1
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_AGAIN, self._again)
+            self._timer = asyncio.get_running_loop().call_later(_RECHECK_EVERY, self._recheck)
 
-    def _again(self) -> None:
+    def _recheck(self) -> None:
         self._timer = None
         self.look()
         if any(account.is_held for account in self.accounts):
-            self._timer = asyncio.get_running_loop().call_later(_AGAIN, self._again)
+            self._timer = asyncio.get_running_loop().call_later(_RECHECK_EVERY, self._recheck)
 
     def stop(self) -> None:
         """Cancel the periodic check."""

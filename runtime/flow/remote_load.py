@@ -83,7 +83,7 @@ class RemoteLoad:
 
     def admits(self, left: float, now: float, behind: int = 0) -> bool:
         """Return whether to send a call with `left` seconds remaining and `behind` pending calls queued after it."""
-        self._pass(now)
+        self._advance(now)
         if (self._part == FIRST_PART and self._answered < ENOUGH) or self.ahead - behind < FEW:
             return True
         if (self.ahead - behind) * self._busy <= self._part * left * (self._answered + 1.0):
@@ -111,18 +111,18 @@ class RemoteLoad:
         taken.add_done_callback(self._taken)
 
     def _taken(self, taken: Future[None]) -> None:
-        self._pass(monotonic())
+        self._advance(monotonic())
         self.ahead -= 1
         if not taken.cancelled() and taken.exception() is None:
             self._answered += 1.0
 
     def _done(self, call: PendingCall) -> None:
-        self._pass(monotonic())
+        self._advance(monotonic())
         self.ahead -= 1
         if call.is_answered:
             self._answered += 1.0
 
-    def _pass(self, now: float) -> None:
+    def _advance(self, now: float) -> None:
         if self.ahead:
             self._busy += now - self._seen
         self._seen = now

@@ -101,11 +101,11 @@ class Connection(asyncio.Protocol):
         self._is_holding = False
         self._liveness = Liveness(limits.half_frame_timeout)
         self._bulks = 0
-        self._came = 0
+        self._received = 0
         """Bytes of pieces received whose acknowledgement is not due yet."""
-        self._taken = 0
+        self._to_acknowledge = 0
         """Bytes of pieces to acknowledge at the end of this read."""
-        self._intake: LargeReads | None = None
+        self._large_reads: LargeReads | None = None
 
     # ---- asyncio.Protocol --------------------------------------------------------------------
 
@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
         """Store the transport and call `opened`."""
         self.transport = cast(asyncio.Transport, transport)
         if not isinstance(transport, Tunnel):
-            self._intake = LargeReads(self, self.transport)
+            self._large_reads = LargeReads(self, self.transport)
         self._opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -183,10 +183,10 @@ class Connection(asyncio.Protocol):
             return
         if self._buffer is not None or self._piece_left or self._incoming:  # inlined `is_mid_message`
             self._liveness.expect_more(self)
-            if self._piece_left >= PIECE_BYTES and self._intake is not None and self.transport is not None:
-                self._intake.begin()
-        if self._taken and self.link is not None and self.transport is not None:
-            taken, self._taken = self._taken, 0
+            if self._piece_left >= PIECE_BYTES and self._large_reads is not None and self.transport is not None:
+                self._large_reads.begin()
+        if self._to_acknowledge and self.link is not None and self.transport is not None:
+            taken, self._to_acknowledge = self._to_acknowledge, 0
             self.link.send_control([ACK, taken])
         if link is not None:
             link.heard()
@@ -235,13 +235,13 @@ class Connection(asyncio.Protocol):
         bulk = self._incoming[self._piece]
         bulk.take(chunk, len(view))
         self._piece_left -= size
-        self._came += size
-        if not self._piece_left or (self._came >= ACK_EVERY and self._piece_left < bulk.missing):
-            self._taken += self._came
-            self._came = 0
+        self._received += size
+        if not self._piece_left or (self._received >= ACK_EVERY and self._piece_left < bulk.missing):
+            self._to_acknowledge += self._received
+            self._received = 0
         if bulk.missing == 0:
             del self._incoming[self._piece]
-            self._whole(bulk)
+            self._deliver_large(bulk)
         return position + size
 
     def _batch(self, batch: memoryview, size: int) -> None:
@@ -296,7 +296,7 @@ class Connection(asyncio.Protocol):
         if unpacker.unpack() is not None:
             raise CodecError("a batch ends in the middle of a frame")
 
-    def _whole(self, bulk: LargeIncoming) -> None:
+    def _deliver_large(self, bulk: LargeIncoming) -> None:
         assert self.link is not None
         self.link.account.arrived(bulk.size)
         head, *buffers = bulk.parts()

@@ -17,7 +17,7 @@ from .large_messages import JOINED
 
 ROOM = 64 * 1024
 """Minimum free bytes offered to a read."""
-BASIN = JOINED + ROOM
+BUFFER_BYTES = JOINED + ROOM
 """Size of a read buffer. The largest part that is joined at its end fits in."""
 SPARE = 4
 """Number of unused buffers kept for reuse."""
@@ -61,7 +61,7 @@ class LargeReads(asyncio.BufferedProtocol):
         """Stay inactive until `begin` is called."""
         self._connection = connection
         self._transport = transport
-        self._basin: memoryview | None = None
+        self._buffer: memoryview | None = None
         self._filled = 0
         self._is_reading = False
 
@@ -78,28 +78,28 @@ class LargeReads(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the free part of the read buffer."""
-        basin = self._basin
-        if basin is None:
-            basin = self._basin = _a_basin()
-        elif len(basin) - self._filled < ROOM:
+        buffer = self._buffer
+        if buffer is None:
+            buffer = self._buffer = _acquire_buffer()
+        elif len(buffer) - self._filled < ROOM:
             self._connection.settle()
             self._filled = 0
-        return basin[self._filled :]
+        return buffer[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Pass the new bytes to the connection, and release the buffer between messages."""
-        basin, start = self._basin, self._filled
-        assert basin is not None
+        buffer, start = self._buffer, self._filled
+        assert buffer is not None
         self._filled += nbytes
         connection = self._connection
-        was_amid = connection.is_mid_message
-        connection.data_received(basin[start : self._filled])
+        was_mid_message = connection.is_mid_message
+        connection.data_received(buffer[start : self._filled])
         if connection.is_mid_message:
             return
-        self._basin, self._filled = None, 0
+        self._buffer, self._filled = None, 0
         if len(_spare) < SPARE:
-            _spare.append(basin)
-        if not was_amid and nbytes < ROOM and connection.transport is not None:
+            _spare.append(buffer)
+        if not was_mid_message and nbytes < ROOM and connection.transport is not None:
             self._is_reading = False
             self._hand_over(cast("asyncio.Protocol", connection))
 
@@ -109,7 +109,7 @@ class LargeReads(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Drop the buffer and forward to the connection."""
-        self._basin = None
+        self._buffer = None
         self._connection.connection_lost(exc)
 
     def pause_writing(self) -> None:
@@ -121,8 +121,8 @@ class LargeReads(asyncio.BufferedProtocol):
         self._connection.resume_writing()
 
 
-def _a_basin() -> memoryview:
+def _acquire_buffer() -> memoryview:
     try:
         return _spare.pop()
     except IndexError:
-        return memoryview(mmap.mmap(-1, BASIN, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
+        return memoryview(mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))

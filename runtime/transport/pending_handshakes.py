@@ -52,7 +52,7 @@ class PendingHandshakes:
         """Add a connection, evicting one if a limit is exceeded."""
         try:
             host: str = sock.getpeername()[0]
-            is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_members(host)
+            is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_member_host(host)
         except OSError:  # the peer has already disconnected
             host, is_near = "", False
         crowded = self._pending.add(connection, origin_of(host), is_near=is_near)
@@ -67,5 +67,5 @@ class PendingHandshakes:
         self._pending.discard(connection)
         self._sockets.pop(connection, None)
 
-    def _is_members(self, host: str) -> bool:
+    def _is_member_host(self, host: str) -> bool:
         return any(member.address.rpartition(":")[0].strip("[]") == host for member in self._members().values())

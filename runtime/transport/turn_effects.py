@@ -45,7 +45,7 @@ Effect = Answer | Request | Told
 def effect_in(frame: bytes) -> Effect | None:
     """Return the turn effect in a packed frame, or None if it has none."""
     parts: list[Any] = cast(Any, msgpack).unpackb(
-        frame, strict_map_key=False, unicode_errors="surrogatepass", object_pairs_hook=_unread
+        frame, strict_map_key=False, unicode_errors="surrogatepass", object_pairs_hook=_skip_dict
     )
     match parts[0]:
         case code if code in (REPLY, ITEM, END):
@@ -60,5 +60,5 @@ def effect_in(frame: bytes) -> Effect | None:
             return None
 
 
-def _unread(pairs: list[tuple[Any, Any]]) -> None:
+def _skip_dict(pairs: list[tuple[Any, Any]]) -> None:
     """Skip a dict, because its tuple keys may decode to unhashable lists here."""

@@ -16,7 +16,7 @@ import pytest
 from ringcast import CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.clients.pace import AT_ONCE, LONG, Pace, Ration
+from ringcast.runtime.clients.pace import BURST, LONG, Pace, TimeQuota
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.frames import framed
@@ -32,8 +32,8 @@ EMPTY = b"\x92\x90\x80"
 class Worker:
     """A `Stepper` with a given number of steps, each using a given CPU time."""
 
-    def __init__(self, ration: Ration, steps: int, seconds: float = 0.0) -> None:
-        self.ration = ration
+    def __init__(self, quota: TimeQuota, steps: int, seconds: float = 0.0) -> None:
+        self.quota = quota
         self.left = steps
         self.seconds = seconds
         self.held = 0
@@ -53,22 +53,22 @@ class Worker:
 
 
 def test_a_ration_comes_back_with_time() -> None:
-    ration = Ration(0.1)
-    assert ration.is_full(5.0)
-    assert ration.wait(5.0) <= 0
-    ration.spend(AT_ONCE, 5.0)
-    assert ration.wait(5.0) == pytest.approx(0)
-    assert not ration.is_full(5.0)
-    ration.spend(0.02, 5.0)
-    assert ration.wait(5.0) == pytest.approx(0.2)
-    assert ration.wait(5.15) == pytest.approx(0.05)
-    assert ration.is_full(5.0 + (AT_ONCE + 0.02) / 0.1 + 0.001)
-    ration.spend(AT_ONCE, 100.0)  # what was not used does not add up
-    assert ration.wait(100.0) == pytest.approx(0)
+    quota = TimeQuota(0.1)
+    assert quota.is_full(5.0)
+    assert quota.wait(5.0) <= 0
+    quota.spend(BURST, 5.0)
+    assert quota.wait(5.0) == pytest.approx(0)
+    assert not quota.is_full(5.0)
+    quota.spend(0.02, 5.0)
+    assert quota.wait(5.0) == pytest.approx(0.2)
+    assert quota.wait(5.15) == pytest.approx(0.05)
+    assert quota.is_full(5.0 + (BURST + 0.02) / 0.1 + 0.001)
+    quota.spend(BURST, 100.0)  # what was not used does not add up
+    assert quota.wait(100.0) == pytest.approx(0)
 
 
 async def test_what_fits_into_a_slice_is_done_at_once() -> None:
-    pace, worker = Pace(), Worker(Ration(1), 1)
+    pace, worker = Pace(), Worker(TimeQuota(1), 1)
     pace.enter(worker)
     assert not worker.left
     assert not worker.held
@@ -76,7 +76,7 @@ async def test_what_fits_into_a_slice_is_done_at_once() -> None:
 
 async def test_others_are_served_between_slices_and_clients_take_turns() -> None:
     pace, order = Pace(), list[str]()
-    one, two = (Worker(Ration(1), 40, 0.0002) for _ in range(2))
+    one, two = (Worker(TimeQuota(1), 40, 0.0002) for _ in range(2))
     ticks = 0
 
     def tick() -> None:
@@ -98,7 +98,7 @@ async def test_others_are_served_between_slices_and_clients_take_turns() -> None
 
 async def test_nobody_in_line_is_told_again_and_again_to_wait() -> None:
     pace = Pace()
-    crowd = [Worker(Ration(1), 2, 0.00005) for _ in range(300)]
+    crowd = [Worker(TimeQuota(1), 2, 0.00005) for _ in range(300)]
     for worker in crowd:
         pace.enter(worker)
     await asyncio.gather(*(worker.done.wait() for worker in crowd))
@@ -106,8 +106,8 @@ async def test_nobody_in_line_is_told_again_and_again_to_wait() -> None:
 
 
 async def test_long_steps_are_rationed_and_nobody_elses() -> None:
-    pace, ration = Pace(), Ration(0.2)
-    heavy, beside, other = Worker(ration, 3, AT_ONCE + 0.1), Worker(ration, 1), Worker(Ration(0.2), 1)
+    pace, quota = Pace(), TimeQuota(0.2)
+    heavy, beside, other = Worker(quota, 3, BURST + 0.1), Worker(quota, 1), Worker(TimeQuota(0.2), 1)
     began = time.monotonic()
     pace.enter(heavy)
     assert heavy.left == 2
@@ -118,21 +118,21 @@ async def test_long_steps_are_rationed_and_nobody_elses() -> None:
     assert heavy.held
     await heavy.done.wait()
     # Two waits: for 0.1 / 0.2 seconds, and for all of the second step.
-    assert time.monotonic() - began >= 0.5 + (AT_ONCE + 0.1) / 0.2
+    assert time.monotonic() - began >= 0.5 + (BURST + 0.1) / 0.2
     await beside.done.wait()
 
 
 async def test_short_steps_are_not_rationed() -> None:
-    pace, worker = Pace(), Worker(Ration(0.000_001), 200, LONG / 4)
+    pace, worker = Pace(), Worker(TimeQuota(0.000_001), 200, LONG / 4)
     pace.enter(worker)
     await worker.done.wait()
-    assert worker.ration.is_full(time.monotonic())
+    assert worker.quota.is_full(time.monotonic())
 
 
 async def test_what_is_not_a_clients_doing_is_not_held_against_it() -> None:
     class Greeted(Worker):
         def step(self) -> bool:
-            self.ration = known
+            self.quota = known
             return super().step()
 
     class Collecting(Worker):
@@ -140,20 +140,20 @@ async def test_what_is_not_a_clients_doing_is_not_held_against_it() -> None:
             gc.collect()  # as it happens by itself, now and then
             return super().step()
 
-    known = Ration(0.1)
-    pace, stranger = Pace(), Greeted(unknown := Ration(0.1), 1, 2 * LONG)
+    known = TimeQuota(0.1)
+    pace, stranger = Pace(), Greeted(unknown := TimeQuota(0.1), 1, 2 * LONG)
+    now = time.monotonic()  # before the steps, so that no quota can recover on a busy machine
     gc.disable()
     try:
         pace.enter(stranger)
         while gc.get_count()[-1] == 0:  # collections of younger objects since the last full one
             gc.collect(1)
-        pace.enter(collecting := Collecting(Ration(0.1), 1, 2 * LONG))
+        pace.enter(collecting := Collecting(TimeQuota(0.1), 1, 2 * LONG))
     finally:
         gc.enable()
-    now = time.monotonic()
     assert known.is_full(now)
     assert not unknown.is_full(now)
-    assert collecting.ration.is_full(now)
+    assert collecting.quota.is_full(now)
 
 
 def test_the_share_is_checked() -> None:
@@ -175,7 +175,7 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
     ):
         waiting = [submit(heavy.ref(Cart, "ann").add, [()] * 700) for _ in range(60)]
         [link] = [link for link in out.gateway._parts.gateway.links if link.client.name == "web"]
-        await eventually(lambda: link.ration.wait(time.monotonic()) > 1.0)
+        await eventually(lambda: link.quota.wait(time.monotonic()) > 1.0)
         async with out.client() as again:  # is let in, and waits, too
             behind = submit(again.ref(Cart, "bob").lines)
             for _ in range(20):
@@ -197,7 +197,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path)
         [budget] = out.gateway._parts.gateway._budgets.values()
         assert len(budget.links) == count
         now = time.monotonic()
-        assert budget.ration.wait(now) < 0  # their handshakes together took much longer than may be at once
+        assert budget.quota.wait(now) < 0  # their handshakes together took much longer than may be at once
         asks = [client.ref(Cart, number % 16).lines() for number, client in enumerate(clients)]
         async with asyncio.timeout(5):
             assert await asyncio.gather(*asks) == [[]] * count
@@ -209,18 +209,18 @@ async def test_a_client_is_not_forgiven_for_hanging_up(tmp_path: Path) -> None:
         gateway = out.gateway._parts.gateway
         async with out.client():
             [link] = gateway.links
-            link.ration.spend(AT_ONCE / 2, time.monotonic())  # and a greeting may be a long step, too
+            link.quota.spend(BURST / 2, time.monotonic())  # and a greeting may be a long step, too
         await eventually(lambda: not gateway.links)
         async with out.client():
             [again] = gateway.links
-            assert again.ration is link.ration
+            assert again.quota is link.quota
 
 
 async def test_what_members_decode_for_a_client_is_counted(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         assert await client.ref(Cart, "ann").add([1] * 7000) == 1
         [link] = out.gateway._parts.gateway.links
-        assert not link.ration.is_full(time.monotonic())
+        assert not link.quota.is_full(time.monotonic())
 
 
 async def test_extensions_count_as_several_values(tmp_path: Path) -> None:

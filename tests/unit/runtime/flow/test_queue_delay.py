@@ -27,7 +27,7 @@ class Owner:
     begun: int = 0
     queue: deque[float] = field(default_factory=deque[float])
     """Deadlines."""
-    backlog: QueueDelay | None = None
+    delay: QueueDelay | None = None
     dropped: int = 0
     expired: int = 0
     spare: list[float] = field(default_factory=list[float])
@@ -35,13 +35,13 @@ class Owner:
 
     def look(self) -> None:
         left = self.queue[-1] - self.now if self.queue else math.inf
-        if not self.queue or self.queue[0] - self.now >= LONG * (self.backlog.longest if self.backlog else left):
-            self.backlog = None
+        if not self.queue or self.queue[0] - self.now >= LONG * (self.delay.longest if self.delay else left):
+            self.delay = None
             return
-        if self.backlog is None:
-            self.backlog = QueueDelay(self.now, self.begun, left)
-        self.backlog.look(self.now, self.begun, left, self.away)
-        while self.queue and self.backlog.drops(self.queue[0] - self.now, left, len(self.queue)):
+        if self.delay is None:
+            self.delay = QueueDelay(self.now, self.begun, left)
+        self.delay.look(self.now, self.begun, left, self.away)
+        while self.queue and self.delay.drops(self.queue[0] - self.now, left, len(self.queue)):
             self.queue.popleft()
             self.dropped += 1
 
@@ -109,54 +109,54 @@ def test_a_queue_that_has_stood_still_and_moves_again_is_left_as_it_is(stop: flo
 
 
 def test_one_long_turn_between_two_looks_does_not_tell_how_quick_an_actor_is() -> None:
-    backlog = QueueDelay(0.0, 0, LIMIT)
-    backlog.look(LOOK, 50, LIMIT, 0.0)
-    assert not backlog.drops(0.4, LIMIT, 500)
-    backlog.look(LOOK + HORIZON + 0.1, 51, LIMIT, 0.0)
-    assert not backlog.drops(0.01, LIMIT, 100), "by that turn alone they would take a minute"
-    backlog.look(2 * LOOK + HORIZON + 0.1, 101, LIMIT, 0.0)
-    assert not backlog.drops(0.01, LIMIT, 100), "they take a tenth of a second"
+    delay = QueueDelay(0.0, 0, LIMIT)
+    delay.look(LOOK, 50, LIMIT, 0.0)
+    assert not delay.drops(0.4, LIMIT, 500)
+    delay.look(LOOK + HORIZON + 0.1, 51, LIMIT, 0.0)
+    assert not delay.drops(0.01, LIMIT, 100), "by that turn alone they would take a minute"
+    delay.look(2 * LOOK + HORIZON + 0.1, 101, LIMIT, 0.0)
+    assert not delay.drops(0.01, LIMIT, 100), "they take a tenth of a second"
 
 
 def test_nobody_is_dropped_before_it_is_known_how_quick_the_actor_is() -> None:
-    backlog = QueueDelay(0.0, 0, LIMIT)
-    backlog.look(LOOK * 0.9, 0, LIMIT, 0.0)
-    assert not backlog.drops(0.01, LIMIT, 1000)
-    backlog.look(LOOK, 0, LIMIT, 0.0)
-    assert backlog.drops(0.01, LIMIT, 1000)
+    delay = QueueDelay(0.0, 0, LIMIT)
+    delay.look(LOOK * 0.9, 0, LIMIT, 0.0)
+    assert not delay.drops(0.01, LIMIT, 1000)
+    delay.look(LOOK, 0, LIMIT, 0.0)
+    assert delay.drops(0.01, LIMIT, 1000)
 
 
 def test_those_near_their_limits_go_while_the_queue_is_too_long_for_its_last() -> None:
-    backlog = QueueDelay(0.0, 0, LIMIT)
-    backlog.look(LOOK, 5, LIMIT, 0.0)  # a hundred a second
-    assert backlog.drops(NEAR - 0.01, LIMIT, 100)
-    assert not backlog.drops(NEAR + 0.01, LIMIT, 100), "who has time is served"
-    assert not backlog.drops(NEAR - 0.01, LIMIT, 50), "the last one is served in time"
+    delay = QueueDelay(0.0, 0, LIMIT)
+    delay.look(LOOK, 5, LIMIT, 0.0)  # a hundred a second
+    assert delay.drops(NEAR - 0.01, LIMIT, 100)
+    assert not delay.drops(NEAR + 0.01, LIMIT, 100), "who has time is served"
+    assert not delay.drops(NEAR - 0.01, LIMIT, 50), "the last one is served in time"
 
 
 def test_from_a_queue_that_was_too_long_goes_also_later_what_could_not_be_answered_in_time() -> None:
     spare = ROUNDS * (0.02 + 0.01)
-    backlog = QueueDelay(0.0, 0, LIMIT)
-    backlog.look(LOOK, 5, LIMIT, 0.02)
-    assert not backlog.drops(spare - 0.01, LIMIT, 10), "it never was too long: whoever is at its head may be lucky"
-    assert not backlog.drops(NEAR + 0.01, LIMIT, 100)
-    assert backlog.drops(spare - 0.01, LIMIT, 10)
-    assert not backlog.drops(spare + 0.01, LIMIT, 10)
+    delay = QueueDelay(0.0, 0, LIMIT)
+    delay.look(LOOK, 5, LIMIT, 0.02)
+    assert not delay.drops(spare - 0.01, LIMIT, 10), "it never was too long: whoever is at its head may be lucky"
+    assert not delay.drops(NEAR + 0.01, LIMIT, 100)
+    assert delay.drops(spare - 0.01, LIMIT, 10)
+    assert not delay.drops(spare + 0.01, LIMIT, 10)
 
 
 @pytest.mark.parametrize("away", [0.5, 5.0])
 def test_a_loop_that_is_slow_leaves_a_part_of_the_limit_at_least(away: float) -> None:
-    backlog = QueueDelay(0.0, 0, LIMIT)
-    backlog.look(LOOK, 5, 0.5, away)
-    assert not backlog.drops(NEAR * LIMIT, 0.5, 1000)
-    assert backlog.drops(NEAR * LIMIT - 0.01, 0.5, 1000)
+    delay = QueueDelay(0.0, 0, LIMIT)
+    delay.look(LOOK, 5, 0.5, away)
+    assert not delay.drops(NEAR * LIMIT, 0.5, 1000)
+    assert delay.drops(NEAR * LIMIT - 0.01, 0.5, 1000)
 
 
 def test_what_was_seen_long_ago_counts_less() -> None:
-    backlog = QueueDelay(0.0, 0, LIMIT)
+    delay = QueueDelay(0.0, 0, LIMIT)
     now, begun = 0.0, 0
     for turn in (0.1, 0.001):
         for _ in range(int(2.0 / turn)):
             now, begun = now + turn, begun + 1
-            backlog.look(now, begun, LIMIT, 0.0)
-    assert not backlog.drops(0.01, LIMIT, 300), "a thousand a second now; ten at first"
+            delay.look(now, begun, LIMIT, 0.0)
+    assert not delay.drops(0.01, LIMIT, 300), "a thousand a second now; ten at first"

@@ -13,7 +13,7 @@ import uvloop
 from ringcast import Actor, Node, Seeds
 from ringcast.runtime.transport import large_reads
 from ringcast.runtime.transport.large_messages import JOINED, REST, LargeOutgoing
-from ringcast.runtime.transport.large_reads import BASIN, SPARE, LargeReads
+from ringcast.runtime.transport.large_reads import BUFFER_BYTES, SPARE, LargeReads
 
 PARTS = 900_000
 """Size of one part. A message with several does not fit into a read buffer."""
@@ -56,7 +56,7 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
 
     def noted(self: LargeReads, protocol: asyncio.BaseProtocol) -> None:
         handed.append(type(protocol).__name__)
-        assert self._basin is None
+        assert self._buffer is None
         hand_over(self, protocol)
 
     monkeypatch.setattr(LargeReads, "_hand_over", noted)
@@ -71,7 +71,7 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
         assert await mirror.size(b"x") == 1
         assert handed == ["LargeReads", "Connection"]
     assert 0 < len(large_reads._spare) <= SPARE
-    assert all(len(basin) == BASIN for basin in large_reads._spare)
+    assert all(len(buffer) == BUFFER_BYTES for buffer in large_reads._spare)
 
 
 def test_a_piece_goes_across_buffers_and_leaves_no_crumbs() -> None:

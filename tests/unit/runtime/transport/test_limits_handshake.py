@@ -48,7 +48,7 @@ def shaking(node: Node, channel: bytes) -> int:
     """Return the number of pending handshakes."""
     counts: dict[bytes, Callable[[], int]] = {
         LINKS: lambda: len(list(node._parts.peers._greeting)),
-        CLIENTS: lambda: len(list(node._parts.gateway._greeting)),
+        CLIENTS: lambda: len(list(node._parts.gateway._handshakes)),
         CONTROL: lambda: len(node._control._shaking),
     }
     return counts[channel]()
