@@ -225,9 +225,9 @@ async def test_a_rotation_takes_clients_along_and_ends_those_of_a_dropped_key(ou
         await eventually(hold(old, new), 5.0)
         await eventually(hold(new, old), 5.0)
         renewed = issue(Secret((new, old)), out.cluster, "client", "web", now=time.time(), ttl=600.0)
-        papers = stays._uplink.papers
-        assert papers._nodes is not None
-        assert papers._nodes.count(b"BEGIN CERTIFICATE") == 2
+        credentials = stays._uplink.credentials
+        assert credentials._nodes is not None
+        assert credentials._nodes.count(b"BEGIN CERTIFICATE") == 2
         async with out.client(credential=renewed) as fresh:
             await eventually(hold(new), 5.0)
             await eventually(lambda: goes.node is None, 5.0)

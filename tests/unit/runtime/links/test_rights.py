@@ -118,7 +118,7 @@ async def test_a_client_learns_of_authorities_from_members_and_not_from_limited_
                 [link] = node._parts.gateway.links
                 link.send_frame([wire.AUTHORITIES, others])
                 await raised(client.ref(Porter, "one").fail("word"))  # what was sent before has arrived
-                assert (client._uplink.papers._nodes == others) is believed
+                assert (client._uplink.credentials._nodes == others) is believed
 
 
 async def test_logs_hold_actors_keys_and_no_arguments() -> None:
