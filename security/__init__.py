@@ -1,1 +1,1 @@
-"""Who may take part: the cluster's secret, and what is made of it."""
+"""Authentication and encryption: the cluster secret, derived keys, certificates, credentials and TLS."""

@@ -1,9 +1,8 @@
-"""The authorities that sign certificates: made from the secret, so that every node is one.
+"""Certificate authorities (CAs) derived from the cluster secret.
 
-No authority's key is ever stored or sent: whoever holds the secret computes it, and the
-certificate of the authority, too, which is the same everywhere, bit by bit (Ed25519 signatures are
-deterministic). There is one for members and another for clients: a client's credential is worth
-nothing where a node is expected.
+A CA's key is never stored or sent. Every holder of the secret derives the same key and the same CA certificate, because
+Ed25519 signatures are deterministic. Nodes and clients have separate CAs, so a client's credential cannot authenticate
+a node.
 
 References:
     RFC 8410 (Ed25519 in X.509), RFC 5280 (the profile).
@@ -30,32 +29,32 @@ from .secret import Key
 __all__ = ["Authority", "Leaf", "OwnKey"]
 
 _SKEW = 3600.0
-"""Seconds by which a certificate is dated back: the clocks of two machines differ."""
+"""Seconds by which certificates are backdated to allow for clock skew."""
 
 _FROM = datetime(2020, 1, 1, tzinfo=UTC)
 _UNTIL = datetime(2120, 1, 1, tzinfo=UTC)
 
 
 class OwnKey:
-    """The private key of who holds a certificate; that of a node is made at each start and kept in memory."""
+    """A certificate holder's private key. A node generates one at each start and keeps it in memory."""
 
     def __init__(self, pem: bytes | None = None) -> None:
-        """Make one, or take the one that is given."""
+        """Load the key from `pem`, or generate a new key."""
         key = Ed25519PrivateKey.generate() if pem is None else load_pem_private_key(pem, None)
         if not isinstance(key, Ed25519PrivateKey):
             raise ConfigError("the private key is not of the kind that ringcast issues (Ed25519)")
         self.private = key
 
     def pem(self) -> bytes:
-        """Return it as text."""
+        """Return the key as unencrypted PEM."""
         return self.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 class Authority:
-    """Signs certificates of one role with what one key of the secret makes."""
+    """The CA for one role, derived from one key of the secret."""
 
     def __init__(self, key: Key, role: Role) -> None:
-        """Compute it."""
+        """Derive the CA's private key and name."""
         self.role: Role = role
         self.key_id = key.id
         self._private = Ed25519PrivateKey.from_private_bytes(authority_seed(key.material, role))
@@ -63,7 +62,7 @@ class Authority:
         self._identifier = x509.SubjectKeyIdentifier.from_public_key(self._private.public_key())
 
     def certificate(self) -> bytes:
-        """Return the authority's own certificate (PEM), for those who are to believe it."""
+        """Return the CA's self-signed certificate (PEM)."""
         public = self._private.public_key()
         builder = (
             x509.CertificateBuilder(self._name, self._name, public, 1, _FROM, _UNTIL)
@@ -80,11 +79,11 @@ class Authority:
 
         Args:
             own: The holder's key.
-            cluster: The cluster in which it is valid.
+            cluster: The cluster in which the certificate is valid.
             name: The holder's name.
-            now: Seconds since 1970.
-            ttl: Seconds for which it is valid; may be negative in tests of what has expired.
-            allow: Patterns of ``Class.method`` that the holder may call; None: all that its role may.
+            now: Unix time in seconds.
+            ttl: Lifetime in seconds; tests of expiry may pass a negative value.
+            allow: ``Class.method`` patterns that the holder may call; None for everything that the role permits.
         """
         public = own.private.public_key()
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -1,8 +1,7 @@
-"""What connections are for, and the name that each purpose has in the TLS handshake.
+"""The channels that share a node's port, and their ALPN protocol names.
 
-A node listens on one port. The first eight bytes of a connection, in clear, name a channel: they
-decide which part of the node takes it. The TLS handshake then has to negotiate the name of that very
-channel (ALPN), so that nobody can carry a conversation over from one to another.
+The first eight bytes of a connection name a channel in plaintext, which selects the handler. The TLS handshake must
+then negotiate that channel's ALPN name, so an attacker cannot redirect a connection to another channel.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from typing import Final
 __all__ = ["ALPN", "CLIENTS", "CONTROL", "LINKS", "MEMBERSHIP"]
 
 MEMBERSHIP: Final = b"M"
-"""Joins, views and whatever of the membership does not fit a datagram."""
+"""Joins, views and other membership messages that do not fit in a datagram."""
 LINKS: Final = b"A"
 """Messages between actors of two nodes."""
 CONTROL: Final = b"C"
-"""The command line's questions."""
+"""Requests from the command line."""
 CLIENTS: Final = b"L"
-"""Calls from processes that are no members."""
+"""Calls from clients, which are not cluster members."""
 
 ALPN: Final[Mapping[bytes, str]] = {
     MEMBERSHIP: "ringcast-membership/1",

@@ -1,7 +1,7 @@
-"""TLS as every connection of a node uses it: version 1.3, both sides verified, one named channel.
+"""Builds the SSL contexts for all connections: TLS 1.3, mutual authentication, one ALPN name.
 
-Sessions are never resumed: each connection proves anew who is there. Hosts' names are not compared,
-for a node is who its certificate's URI says, wherever it runs; `Trust.peer` compares that.
+Sessions are never resumed, so every connection authenticates again. Host names are not checked: the URI in the
+certificate identifies a node, and `Trust.peer` checks that URI.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ __all__ = ["client_side", "server_side"]
 
 
 def server_side(leaf: Leaf, believed: bytes, alpn: str) -> ssl.SSLContext:
-    """Return the context of who is dialled; `believed` are certificates of authorities (PEM)."""
+    """Return a context for incoming connections; `believed` holds the trusted CA certificates (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
     return _made(context, leaf, believed, alpn)
 
 
 def client_side(leaf: Leaf, believed: bytes, alpn: str) -> ssl.SSLContext:
-    """Return the context of who dials."""
+    """Return a context for outgoing connections; `believed` holds the trusted CA certificates (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     return _made(context, leaf, believed, alpn)
@@ -41,7 +41,7 @@ def _made(context: ssl.SSLContext, leaf: Leaf, believed: bytes, alpn: str) -> ss
 
 
 def _load(context: ssl.SSLContext, pem: bytes) -> None:
-    """Load what the ssl module takes from files only, without leaving a key on a disk where that is possible."""
+    """Load a certificate and key. The ssl module needs a file, so use an in-memory file where possible."""
     if hasattr(os, "memfd_create"):
         handle = os.memfd_create("ringcast", os.MFD_CLOEXEC)
         try:

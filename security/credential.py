@@ -1,17 +1,16 @@
-"""Credentials: what `ringcast secret issue` hands to those who are not to have the secret.
+"""Credentials: files from `ringcast secret issue` that grant access without the cluster secret.
 
-One file of PEM blocks: a certificate, its key, and the authorities to believe. A client's opens
-connections to members and nothing else. A limited node's also holds the keys that seal datagrams,
-for it takes part in the membership; it cannot issue certificates, and may call what it allows.
+A credential consists of PEM blocks: a certificate, its key, and the trusted CAs. A client's credential only allows
+connections to members. A limited node's credential also holds the gossip keys for the membership protocol. A limited
+node cannot issue certificates, and may call only the allowed methods.
 
-While the secret is being changed there are two authorities, and nobody tells a credential when the older one is
-dropped.
+During a key rotation there are two CAs, and credential files are not updated when the older CA is dropped:
 
-* A client believes the authority that has signed its credential, and the one that signs now, as nodes tell it. Until
-  the drop nodes show clients a certificate by the older one, which all know, unless they ask for another (`asked_for`).
-* A node's credential says until when an older authority counts: `OLDER_COUNTS` seconds from the issue on, in which
-  all members have seen that the new key signs. Those of the first release do not say that, and believe both to their
-  end, or until a member has told what was dropped (`Trust.heed`).
+* A client trusts the CA that signed its credential, and the current signing CA as reported by nodes. Until the drop,
+  nodes present a certificate from the older CA, unless the client requests the newer one (`asked_for`).
+* A node's credential trusts the older CA for `OLDER_COUNTS` seconds after issue, long enough for all members to load
+  the new signing key. Credentials from the first release lack this deadline. They trust both CAs until they expire, or
+  until a member reports the drop (`Trust.heed`).
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _GOSSIP = "RINGCAST GOSSIP KEY"
 _OLDER = "RINGCAST OLDER KEYS"
 
 OLDER_COUNTS = 2.0
-"""Seconds from a credential's issue on for which an older authority counts: nodes look at the secret each second."""
+"""Seconds after issue for which a credential trusts an older CA. Nodes check the secret file every second."""
 
 
 def is_credential(data: bytes) -> bool:
@@ -55,18 +54,18 @@ def is_credential(data: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """A certificate with its key, and whom its holder is to believe.
+    """A certificate, its private key, and the CAs that the holder trusts.
 
     Attributes:
-        identity: Who it makes its holder.
-        until: When it ends, in seconds since 1970.
+        identity: The holder's identity.
+        until: Expiry, as Unix time in seconds.
         leaf: The certificate and its key.
-        nodes: The authorities whose nodes are believed (PEM).
-        clients: For a node: the authorities whose clients are believed.
-        gossip_keys: For a node: what seals datagrams.
-        tags: For a node: what is announced.
-        older: For a node: the ids of keys whose authorities count until `older_until` only.
-        older_until: In seconds since 1970.
+        nodes: The trusted CAs for nodes (PEM).
+        clients: Nodes only: the trusted CAs for clients (PEM).
+        gossip_keys: Nodes only: the ids and keys for encrypting datagrams.
+        tags: Nodes only: the discovery tags.
+        older: Nodes only: the ids of keys whose CAs are trusted only until `older_until`.
+        older_until: Unix time in seconds.
     """
 
     identity: Identity
@@ -80,24 +79,24 @@ class Credential:
     older_until: float = 0.0
 
     def __repr__(self) -> str:
-        """Show whose it is, and none of its keys."""
+        """Show the holder, but no keys."""
         return f"<Credential of {self.identity}>"
 
     @classmethod
     def read(cls, path: Path) -> Credential:
-        """Return the credential in a file.
+        """Read a credential from a file.
 
         Raises:
-            ConfigError: If it cannot be read, others may read it, or it is none.
+            ConfigError: If the file is unreadable, accessible to other users, or not a credential.
         """
         return cls.parse(read_private(path, "the credential"), f"the credential {path}")
 
     @classmethod
     def parse(cls, data: bytes, what: str) -> Credential:
-        """Return the credential in these bytes; `what` is what errors call it.
+        """Parse a credential; `what` names the source in error messages.
 
         Raises:
-            ConfigError: If they are none.
+            ConfigError: If the data is not a valid credential.
         """
         blocks = [(match[1].decode(), match[0], match[2]) for match in _BLOCK.finditer(data)]
         try:
@@ -106,13 +105,13 @@ class Credential:
             raise ConfigError(f"{what} is no credential ({error}); `ringcast secret issue` makes one") from error
         except (ValueError, TypeError):
             found = [label for label, _, _ in blocks]
-        # Said out here, for the error above repeats what could not be read, which may be the key.
+        # Raise outside the handler to avoid chaining: the parser's error may quote the private key.
         count = f"{found.count('CERTIFICATE')} certificates and {found.count('PRIVATE KEY')} keys stand in it"
         raise ConfigError(f"{what} is no credential, or was changed ({count}); `ringcast secret issue` makes one")
 
     @classmethod
     def _put_together(cls, blocks: list[tuple[str, bytes, bytes]]) -> Credential:
-        """Return the credential of a file's blocks: of each its label, all of it, and its content."""
+        """Build a credential from PEM blocks, each given as (label, whole block, body)."""
         from cryptography import x509
         from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
@@ -158,26 +157,26 @@ class Credential:
         return f"# ringcast credential of {self.identity}, until {until}; it may call {allow}\n{blocks.decode()}"
 
     def dialling(self) -> ssl.SSLContext:
-        """Return the context with which a client dials nodes."""
+        """Return the SSL context for a client's connections to nodes."""
         context = client_side(self.leaf, self.believed(time.time()), ALPN[CLIENTS])
         if self.identity.signed_by is not None:
-            # There is no other way to have each connection say it, whoever opens it.
+            # Wrapping is the only way to set the SNI name on every connection that uses this context.
             asking = partial(context.wrap_bio, server_hostname=asked_for(self.identity.signed_by))
             context.wrap_bio = asking  # type: ignore[method-assign]
         return context
 
     def believed(self, now: float) -> bytes:
-        """Return the authorities whose nodes are believed at `now`, in seconds since 1970 (PEM)."""
+        """Return the node CAs (PEM) that are trusted at the Unix time `now`."""
         signed_by = self.identity.signed_by
         if signed_by is None or now < self.older_until:
             return self.nodes
         if self.identity.role == NODE:
             return without(self.nodes, self.older)
         known = [_key_of(pem) for pem in _blocks(self.nodes)]
-        return without(self.nodes, set(known[1:]) - {signed_by})  # the first one signs now
+        return without(self.nodes, set(known[1:]) - {signed_by})  # the first is the current signing CA
 
     def learned(self, nodes: bytes) -> Credential:
-        """Return a credential that believes these authorities for nodes (PEM), as a trusted node has told."""
+        """Return a copy that trusts the given node CAs (PEM), as reported by an authenticated node."""
         from cryptography import x509
 
         x509.load_pem_x509_certificates(nodes)
@@ -195,20 +194,20 @@ def issue(
     allow: Sequence[str] | None = None,
     renewed: Credential | None = None,
 ) -> Credential:
-    """Make a credential.
+    """Issue a credential.
 
     Args:
-        secret: The cluster's.
-        cluster: Where it is valid.
+        secret: The cluster secret.
+        cluster: The cluster in which the credential is valid.
         role: ``client`` or ``node``.
-        name: Its holder's name; shown in logs and to `authorize`.
-        now: Seconds since 1970.
-        ttl: Seconds for which it is valid.
-        allow: Patterns of ``Class.method`` that it may call; None for all that its role may.
-        renewed: A credential whose key to keep, so that a node that runs with it can go on.
+        name: The holder's name; shown in logs and passed to `authorize`.
+        now: Unix time in seconds.
+        ttl: Lifetime in seconds.
+        allow: ``Class.method`` patterns that the holder may call; None for everything that the role permits.
+        renewed: A credential whose private key is reused, so that a running node needs no restart.
 
     Raises:
-        ConfigError: If the name or a pattern is none.
+        ConfigError: If the name or a pattern is invalid.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
@@ -243,12 +242,12 @@ def issue(
 
 
 def asked_for(key_id: str) -> str:
-    """Return the name by which a client asks for a node's certificate by that key of the secret; TLS sends it."""
+    """Return the SNI name with which a client requests a node certificate signed by the given key."""
     return f"{key_id}.ringcast"
 
 
 def without(authorities: bytes, dropped: Collection[str]) -> bytes:
-    """Return certificates of authorities (PEM) without those of some keys of the secret."""
+    """Return the CA certificates (PEM), except those derived from the `dropped` key ids."""
     return b"".join(pem for pem in _blocks(authorities) if _key_of(pem) not in dropped)
 
 
@@ -257,14 +256,14 @@ def _blocks(authorities: bytes) -> list[bytes]:
 
 
 def _key_of(authority: bytes) -> str:
-    """Return the id of the key that has made an authority; that of an authority of your own is no key's."""
+    """Return the id of the key from which a CA was derived. For an external CA the result matches no key."""
     from cryptography import x509
 
     return x509.load_pem_x509_certificate(authority).subject.rfc4514_string().rpartition(" authority ")[2]
 
 
 def _older(data: bytes) -> tuple[tuple[str, ...], float]:
-    """Return the ids of older keys, and until when they count."""
+    """Decode the ids of the older keys and the time until which they are trusted."""
     ids = tuple(data[start : start + 4].hex() for start in range(8, len(data), 4))
     return ids, float(int.from_bytes(data[:8], "big"))
 

@@ -1,13 +1,12 @@
-"""Who is at the other end of a connection: what its certificate says.
+"""The identity of a peer, read from its certificate.
 
-A certificate names its holder with a URI: ``ringcast://shop/node/3f2a…`` is the node 3f2a… of the
-cluster shop, ``ringcast://shop/client/web`` a client. A name speaks for itself and for whatever
-follows it after a dot, so that a certificate from an authority of your own, made once for a
-machine, serves each process there: ``web-1`` speaks for ``web-1.3f2a``. The name ``*`` speaks for any.
-There is one way to write an identity, and others are refused: what an authority has read is what nodes read.
+A certificate names its holder with a URI: ``ringcast://shop/node/3f2a…`` is node 3f2a… of cluster shop, and
+``ringcast://shop/client/web`` is a client. A name also covers node ids that extend it after a dot: ``web-1`` covers
+``web-1.3f2a``. One certificate from an external CA can thus serve every process on a machine. The name ``*`` covers any
+id. Only the canonical spelling of a URI is accepted, so a CA and a node cannot interpret it differently.
 
-A certificate may be limited: an extension lists what its holder may call, as patterns of
-``Class.method`` (see `patterns`). Others may do everything that their role may.
+An optional extension limits the holder's calls to a list of ``Class.method`` patterns (see `patterns`). Without the
+extension, the holder may do everything that its role permits.
 """
 
 from __future__ import annotations
@@ -35,30 +34,30 @@ NODE: Role = "node"
 CLIENT: Role = "client"
 
 ALLOWED = "2.25.298331046870194421"
-"""The extension (its object identifier) that lists what the holder may call: a JSON list of patterns."""
+"""The OID of the certificate extension that holds the allowed call patterns as a JSON list."""
 
 NAME_MAX = 100
 PATTERNS_MAX = 100
 
 LIMITED_MAX = 64
-"""Nodes of one limited credential that another keeps a connection with, on each channel: it speaks for any number."""
+"""Maximum connected peers per limited credential and channel: one credential covers any number of node ids."""
 
 _SIGNER = re.compile(r"ringcast (node|client) authority ([0-9a-f]{8})")
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who has proved to hold a certificate.
+    """The authenticated holder of a certificate.
 
     Attributes:
         role: ``node`` or ``client``.
         cluster: The cluster's name.
         name: The holder's name.
-        key: 32 bytes that the membership pins for a member: SHA-256 of the public key; with an authority
-            of your own, which may renew keys as it likes, SHA-256 of the URI.
-        allow: Patterns of ``Class.method`` that it may call; None: all that its role may.
-        signed_by: The id of the secret's key whose authority signed; None for an authority of your own.
-        until: When the certificate ends, in seconds since 1970, as far as that is known.
+        key: 32 bytes that the membership pins for a member: SHA-256 of the public key. With an external CA, which may
+            change keys on renewal, SHA-256 of the URI.
+        allow: ``Class.method`` patterns that the holder may call; None for everything that the role permits.
+        signed_by: The id of the secret's key whose CA signed the certificate; None for an external CA.
+        until: The certificate's expiry as Unix time in seconds; infinity if unknown.
     """
 
     role: Role
@@ -70,7 +69,7 @@ class Identity:
     until: float = field(default=float("inf"), compare=False, repr=False)
 
     def __str__(self) -> str:
-        """Return what errors call it."""
+        """Describe the identity for error messages."""
         return f"{self.role} {self.name} of cluster {self.cluster!r}"
 
     def speaks_for(self, node_id: str) -> bool:
@@ -88,7 +87,7 @@ def identity_uri(cluster: str, role: Role, name: str) -> str:
 
 
 def signer_name(role: Role, key_id: str) -> str:
-    """Return the name of the authority that a key of the secret makes."""
+    """Return the common name of the CA derived from a key of the secret."""
     return f"ringcast {role} authority {key_id}"
 
 
@@ -100,10 +99,10 @@ def fingerprint(key: PublicKeyTypes) -> bytes:
 
 
 def identity_of(der: bytes) -> Identity:
-    """Return the identity in a certificate whose signature was verified.
+    """Return the identity in a certificate. The caller must have verified the signature.
 
     Raises:
-        HandshakeRefused: If it names nobody of any cluster, or several.
+        HandshakeRefused: If the certificate is malformed, or does not have exactly one valid ringcast URI.
     """
     from cryptography import x509
 
@@ -114,7 +113,7 @@ def identity_of(der: bytes) -> Identity:
         key, until = certificate.public_key(), certificate.not_valid_after_utc.timestamp()
         allow = _allowed(certificate)
         signer = [str(part.value) for part in certificate.issuer.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
-    except Exception as error:  # the parser's errors are of many kinds, and all mean the same
+    except Exception as error:  # the parser raises many exception types for malformed input
         raise HandshakeRefused(f"its certificate cannot be read: {error}") from error
     if len(ours) != 1:
         raise HandshakeRefused(

@@ -1,13 +1,12 @@
-"""What is derived from one key of the cluster's secret: HKDF-SHA256, a label for each purpose.
+"""Key derivation from one key of the cluster secret: HKDF-SHA256 with a label for each purpose.
 
-Nothing that leaves a node tells anything about the key itself, and what serves one purpose tells
-nothing about another's.
+A derived value reveals nothing about the key or about the other derived values.
 
-    authority for nodes     signs the certificates of members
-    authority for clients   signs credentials of processes that are no members
-    gossip key              seals datagrams; one for each cluster's name
-    discovery tag           is announced; says "the same secret and cluster" to who knows both
-    key id                  names the key where several are in use
+    node CA         signs the certificates of members
+    client CA       signs the credentials of clients
+    gossip key      encrypts datagrams; differs per cluster name
+    discovery tag   is announced, so that nodes with the same secret and cluster name recognise each other
+    key id          identifies the key when several are in use
 
 References:
     RFC 5869 (HKDF).
@@ -21,7 +20,7 @@ _SALT = b"ringcast secret 1"
 
 
 def derived(material: bytes, purpose: str, length: int = 32) -> bytes:
-    """Return `length` bytes for a purpose; the same for the same key and purpose, everywhere."""
+    """Derive `length` bytes deterministically from a key and a purpose label."""
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 

@@ -1,4 +1,4 @@
-"""`Leaf`: a certificate and its key, for those who present it; `authority` issues it."""
+"""`Leaf`: an end-entity certificate with its private key, as issued by `authority`."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ class Leaf:
     key: bytes
 
     def __repr__(self) -> str:
-        """Show neither: the key must not get into logs and reports of crashes."""
+        """Show only the size, to keep the key out of logs and crash reports."""
         return f"<Leaf of {len(self.certificate)} bytes, and its key>"

@@ -1,11 +1,10 @@
-"""What a process presents and believes, and the three places where that comes from.
+"""A process's key material (certificate, trusted CAs, gossip keys) and its three possible origins.
 
-    FromSecret        the cluster's secret: issues itself a certificate, and renews it
-    FromCredential    a file of `ringcast secret issue --role node`: a limited node without the secret
-    FromCertificates  an authority of your own; the secret is still what seals datagrams
+    FromSecret        the cluster secret: the process issues and renews its own certificate
+    FromCredential    a file from `ringcast secret issue --role node`: a limited node without the secret
+    FromCertificates  an external CA; the gossip keys still come from the secret
 
-Each makes one `Material`, a value; when a file changes or a certificate grows old another one is
-made, and takes the first one's place as a whole.
+Each origin produces an immutable `Material`, which is replaced when a file changes or renewal is due.
 """
 
 from __future__ import annotations
@@ -33,23 +32,24 @@ if TYPE_CHECKING:
 __all__ = ["LIFETIME", "Certificates", "FromCertificates", "FromCredential", "FromSecret", "Material", "Origin"]
 
 LIFETIME = 24 * 3600.0
-"""Seconds for which a node's own certificate is valid; it is renewed when half of that is over."""
+"""Lifetime in seconds of a certificate that a node issues to itself. It is renewed after half this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Material:
-    """What a process presents and believes.
+    """A snapshot of a process's certificates, trusted CAs and gossip keys.
 
     Attributes:
-        leaf: Certificate and key for other nodes.
-        for_clients: The same for clients: signed by the oldest key, which every valid credential knows.
-        nodes: Certificates of the authorities whose nodes are believed (PEM).
-        clients: The same for clients; empty if there are none.
-        gossip_keys: Id (4 bytes) and key (32 bytes); the first seals, all open.
-        tags: What is announced (the first) and looked for (all); hex.
-        signing: The id of the secret's key that signs.
-        accepted: The ids of all keys that are believed.
-        renew_at: When to make another one, in seconds since 1970.
+        leaf: The certificate and key for connections with nodes.
+        for_clients: The certificate and key for connections with clients. Signed by the oldest key, which every valid
+            credential knows.
+        nodes: The trusted CAs for nodes (PEM).
+        clients: The trusted CAs for clients (PEM); may be empty.
+        gossip_keys: Pairs of id (4 bytes) and key (32 bytes). The first encrypts; all decrypt.
+        tags: Discovery tags in hex. The first is announced; all are searched for.
+        signing: The id of the signing key.
+        accepted: The ids of all accepted keys.
+        renew_at: When to replace this material, as Unix time in seconds.
     """
 
     leaf: Leaf
@@ -63,12 +63,12 @@ class Material:
     renew_at: float
 
     def __repr__(self) -> str:
-        """Show which keys it is made of, and none of them."""
+        """Show the key ids, but no keys."""
         return f"<Material signed by key {self.signing}, accepts {', '.join(self.accepted)}>"
 
 
 class Origin(Protocol):
-    """Where material comes from."""
+    """A source of `Material`."""
 
     @property
     def files(self) -> tuple[Path, ...]:
@@ -80,23 +80,23 @@ class Origin(Protocol):
         ...
 
     def material(self, cluster: str, name: str, own: OwnKey, now: float) -> Material:
-        """Make it; `now` is in seconds since 1970. Raises ConfigError."""
+        """Build the material at the Unix time `now`. Raises `ConfigError` if the source is unusable."""
         ...
 
 
 def sealing(keys: Sequence[Key], cluster: str) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the gossip keys that a secret's keys make, as `Material` has them."""
+    """Derive `Material.gossip_keys` from a secret's keys."""
     return tuple((bytes.fromhex(key.id), gossip_key(key.material, cluster)) for key in keys)
 
 
 def announcing(keys: Sequence[Key], cluster: str) -> tuple[str, ...]:
-    """Return the discovery tags that a secret's keys make."""
+    """Derive the discovery tags from a secret's keys."""
     return tuple(discovery_tag(key.material, cluster).hex() for key in keys)
 
 
 @dataclass(frozen=True, slots=True)
 class FromSecret:
-    """Material of who holds the secret; `path` is its file, if it has one."""
+    """Derives material from the cluster secret; `path` is the secret's file, if any."""
 
     data: bytes
     path: Path | None
@@ -117,11 +117,11 @@ class FromSecret:
         return Secret.read(self.path)
 
     def name(self) -> str:
-        """Return nothing: a process that issues its own certificate is named as it likes."""
+        """Return an empty name: a process that issues its own certificate chooses the name."""
         return ""
 
     def material(self, cluster: str, name: str, own: OwnKey, now: float) -> Material:
-        """Issue a certificate, and believe all keys of the secret."""
+        """Issue a certificate, and trust the CAs of all keys of the secret."""
         from .authority import Authority
 
         secret = self.secret()
@@ -144,7 +144,7 @@ class FromSecret:
 
 @dataclass(frozen=True, slots=True)
 class FromCredential:
-    """Material of a node that was given a credential and not the secret."""
+    """Reads material from a node's credential file."""
 
     path: Path
 
@@ -158,7 +158,7 @@ class FromCredential:
         return self._credential().identity.name
 
     def material(self, cluster: str, name: str, own: OwnKey, now: float) -> Material:
-        """Present what the file holds."""
+        """Load the credential and check that it belongs to `cluster`."""
         credential = self._credential()
         if credential.identity.cluster != cluster:
             raise ConfigError(
@@ -189,26 +189,27 @@ class FromCredential:
 
 
 class Certificates:
-    """A certificate from an authority of your own: ``Node(tls=Certificates(ca=…, cert=…, key=…))``.
+    """A certificate from your own certificate authority: ``Node(tls=Certificates(ca=…, cert=…, key=…))``.
 
-    The certificate needs one URI among its names, ``ringcast://CLUSTER/node/NAME``, and both purposes,
-    client and server, if it names any. Processes that share it call themselves ``NAME.…``. The files
-    are read again when they change. The cluster's secret is still needed: it seals the datagrams.
+    The certificate needs exactly one subject alternative name of the form ``ringcast://CLUSTER/node/NAME``. If it lists
+    extended key usages, they must include client and server authentication. Nodes that share the certificate get ids of
+    the form ``NAME.…``. The files are reloaded when they change. The cluster secret is still needed to encrypt
+    datagrams.
     """
 
     def __init__(self, *, ca: str | os.PathLike[str], cert: str | os.PathLike[str], key: str | os.PathLike[str]):
-        """Take the paths of PEM files: authorities that are believed, the certificate (and chain), its key."""
+        """Take the paths of three PEM files: the trusted CAs, the certificate (with its chain), and its private key."""
         self.ca, self.cert, self.key = path_of(ca), path_of(cert), path_of(key)
 
     def __repr__(self) -> str:
-        """Return the call that makes it."""
+        """Show the paths, hiding any value that looks like a secret."""
         return f"Certificates(ca={shown(self.ca)}, cert={shown(self.cert)}, key={shown(self.key)})"
 
     def read(self) -> tuple[bytes, Leaf, Identity]:
-        """Return the authorities, the certificate with its key, and who it names.
+        """Return the trusted CAs, the certificate with its key, and the holder's identity.
 
         Raises:
-            ConfigError: If a file cannot be read, the key is open to others, or they do not fit together.
+            ConfigError: If a file is unusable, other users can access the key, or key and certificate do not match.
         """
         from cryptography import x509
         from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -226,7 +227,7 @@ class Certificates:
             keys = {fingerprint(load_pem_private_key(private, None).public_key()), fingerprint(first.public_key())}
         except (ValueError, TypeError):
             first, keys = None, set[bytes]()
-        if first is None:  # the errors of the parser repeat what they could not read, which may be the key
+        if first is None:  # outside the handler to avoid chaining: the parser's error may quote the private key
             raise ConfigError(f"{self}: these are no PEM certificates and their key")
         if len(keys) > 1:
             raise ConfigError(f"{self}: the key is not the certificate's")
@@ -239,7 +240,7 @@ class Certificates:
 
 @dataclass(frozen=True, slots=True)
 class FromCertificates:
-    """Material of who has a certificate from an authority of its own."""
+    """Reads material from the certificate files of an external CA."""
 
     certificates: Certificates
     secret: FromSecret
@@ -254,7 +255,7 @@ class FromCertificates:
         return self.certificates.read()[2].name
 
     def material(self, cluster: str, name: str, own: OwnKey, now: float) -> Material:
-        """Present the certificate; seal datagrams with the secret."""
+        """Load and check the certificate, and derive the gossip keys from the secret."""
         authorities, leaf, identity = self.certificates.read()
         if identity.cluster != cluster:
             raise ConfigError(

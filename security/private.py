@@ -1,4 +1,4 @@
-"""Files that only their owner may read, and one for each user that is made when it is first needed."""
+"""Reads and writes files that only their owner may access, and locates the user's data folder."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ from .text_files import said
 __all__ = ["INSTEAD", "create_private", "path_of", "read_private", "user_data", "usual_data", "write_private"]
 
 INSTEAD = "instead-of"
-"""The file, in the folder of a run of tests, that names the folder in whose place it is."""
+"""A marker file in a test run's data folder. It holds the path of the real folder that the test folder replaces."""
 
 _BYTES_MAX = 1 << 20
 
 
 def path_of(given: str | os.PathLike[str]) -> Path:
-    """Return the path that a person has given; ``~`` is the home of this user."""
+    """Convert a user-supplied path to a `Path`, expanding ``~``."""
     path = Path(given)
     try:
         return path.expanduser()
-    except RuntimeError:  # of nobody here: then it is the name of a file, and not there
+    except RuntimeError:  # unknown user after ``~``: treat the text as a literal file name
         return path
 
 
 def read_private(path: Path, what: str) -> bytes:
-    """Return what the file holds; of a text file what it says, see `saved`.
+    """Return the content of a private file. Text is normalised, see `text_files`.
 
     Args:
-        path: Where it is; links are followed.
-        what: What it is called in errors, such as "the cluster secret".
+        path: The file; symbolic links are followed.
+        what: The file's name in error messages, such as "the cluster secret".
 
     Raises:
-        ConfigError: If it cannot be read, is no file, or others than its owner may read or write it.
+        ConfigError: If the file is unreadable, not a regular file, or accessible to other users.
     """
-    if holds_secret(str(path)):  # before anything can fail: each error, and what is chained to it, has the path
+    if holds_secret(str(path)):  # check first: every later error would include the path
         raise ConfigError(
             f"{what} is taken from a file, and what was given in the place of its path looks like the secret itself. "
             "It is not repeated here: write it into a file that only you can read, and give the path of that"
@@ -78,29 +78,29 @@ def _check_private(path: Path, what: str, found: os.stat_result) -> None:
 
 
 def _is_mounted(found: os.stat_result, mode: int) -> bool:
-    """Return whether root has given the file to this process's own group to read, as Kubernetes mounts a secret.
+    """Return whether the file is owned by root and readable by this process's group, like a Kubernetes secret.
 
-    It cannot be more private there, for the mount is read-only. A service that is root itself could change the mode of
-    a file that it may write, and is told to.
+    Such a mount is read-only, so its mode cannot be tightened. The exception does not apply if this process is root and
+    the file is writable, because root can then fix the mode.
     """
     is_ours = found.st_gid in (os.getegid(), *os.getgroups())
     return found.st_uid == 0 and is_ours and not mode & 0o037 and (os.geteuid() != 0 or not mode & 0o200)
 
 
 def write_private(path: Path, text: str) -> None:
-    """Replace the file at once and whole; a reader finds the old or the new one.
+    """Replace a file atomically, with mode 0600.
 
     Raises:
-        ConfigError: If it cannot be written.
+        ConfigError: If the file cannot be written.
     """
     _put(path, text, os.replace)
 
 
 def create_private(path: Path, text: str) -> bool:
-    """Make the file whole, unless it is there: then return False.
+    """Create a file atomically, with mode 0600; return False if it already exists.
 
     Raises:
-        ConfigError: If it cannot be written.
+        ConfigError: If the file cannot be written.
     """
     try:
         _put(path, text, os.link if hasattr(os, "link") else os.rename)
@@ -130,12 +130,12 @@ def _put(path: Path, text: str, move: object) -> None:
 
 
 def user_data() -> Path:
-    """Return the folder for this user's data of ringcast; it need not be there.
+    """Return the current user's ringcast data folder, which may not exist yet.
 
-    Under pytest it is one of the run of tests (`ringcast.pytest_plugin`), unless a test has named another.
+    Under pytest, return the test run's folder (`ringcast.pytest_plugin`), unless a test has selected another.
 
     Raises:
-        ConfigError: If this user has no home.
+        ConfigError: If the user has no home folder.
     """
     usual = usual_data()
     if tests := os.environ.get("RINGCAST_TEST_DATA"):
@@ -146,7 +146,7 @@ def user_data() -> Path:
 
 
 def usual_data() -> Path:
-    """Return the folder outside of tests; see `user_data`."""
+    """Return the user's data folder, ignoring the override for tests."""
     if named := os.environ.get("XDG_DATA_HOME"):
         return Path(named) / "ringcast"
     try:

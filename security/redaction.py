@@ -1,8 +1,7 @@
-"""How settings are shown: in errors, logs, tables and the output of `ringcast doctor`, which people pass on.
+"""Redacts settings for errors, logs, tables and `ringcast doctor`, because users share such output.
 
-An address is shown without its user, its password and its options. A path is shown, unless it is none: people, and
-tools that fill in values, give the secret itself where the path of its file belongs. So what reads like a key or a
-certificate, or is too random for a name, is described and not repeated.
+Addresses lose their user, password and query. Paths are shown, but users and tools sometimes pass a secret in place of
+its path. So a value that looks like a key, a certificate or random text is replaced by a description.
 """
 
 from __future__ import annotations
@@ -17,18 +16,21 @@ from typing import cast
 __all__ = ["holds_secret", "shown", "shown_address"]
 
 _SHORTEST = 32
-"""Characters: the shortest text that can be a secret, see `secret`."""
+"""The minimum length of a secret in characters, see `secret`."""
 
 _RESTLESS = 0.2
-"""Names change between letters, capitals and digits a few times; random text at a third of its places and more."""
+"""Text counts as random if more than this share of adjacent characters differ in kind (lower case, upper case, digit).
+
+Names change kind only a few times; random text does so at a third of its positions or more.
+"""
 
 
 _MARKS = re.compile(r"rc1\.\d+\.\S|-----BEGIN |\n")
-"""What stands in the files of secrets, and in no name."""
+"""Markers that occur in secret files but never in names."""
 
 
 def shown(value: object) -> str:
-    """Return how a setting's value is written in a message, with quotes around a text."""
+    """Return a `repr` of a setting's value with possible secrets removed."""
     if isinstance(value, (bytes, bytearray)):
         return f"<{len(value)} bytes, not shown>"
     if isinstance(value, (str, PurePath)):
@@ -40,7 +42,7 @@ def shown(value: object) -> str:
         return f"[{', '.join(map(shown, cast('Iterable[object]', value)))}]"
     if value is None or isinstance(value, (bool, int, float)):
         return repr(value)
-    if "@" in (text := str(value)) or holds_secret(text):  # other libraries have types for addresses
+    if "@" in (text := str(value)) or holds_secret(text):  # URL objects of other libraries
         return f"<{type(value).__name__}, not shown: it may hold a password>"
     return repr(value)
 
@@ -51,9 +53,9 @@ def shown_address(text: str) -> str:
         return f"<{len(text)} characters>"
     if "://" not in text and "@" not in text:
         return re.sub(r"(?i)((?:pass\w*|pwd|secret|token)\s*=\s*)('[^']*'|\S+)", r"\1…", text)
-    # What is before the last @ may hold any character: a password is often not escaped as it should be.
+    # Allow any character before the last @: passwords are often not escaped properly.
     scheme, colon, rest = text.partition("://")
-    if scheme in ("sqlite", "file"):  # a path, which has no user, and any characters
+    if scheme in ("sqlite", "file"):  # a path has no user, and may contain any character
         return text
     if not colon or "@" in scheme:
         scheme, colon, rest = "", "", text
@@ -73,7 +75,7 @@ def holds_secret(text: str) -> bool:
     if folder.strip("/.~") and os.path.isdir(os.path.expanduser(folder)):
         return False
     if not folder and not re.search(r"\.[A-Za-z]{1,12}$", name):
-        return True  # a passphrase, or words with dashes: names of files are shorter, or have an ending
+        return True  # probably a passphrase: file names are shorter or have an extension
     return any(_is_random(run) for run in re.findall(r"[A-Za-z0-9+/=_-]{20,}", text))
 
 

@@ -1,17 +1,15 @@
-"""The cluster's secret: one key, or several while it is being changed.
+"""The cluster secret: one key, or several during a rotation.
 
-Whoever holds it is a member of the cluster. It is kept in a file of lines, each one key; the first
-signs and seals, all are accepted. So a key is changed without a pause: the new one is added, then
-put first, then the old one is taken away, each step everywhere before the next.
+Any process with the secret can join the cluster. The file has one key per line. The first key signs and encrypts, and
+all keys are accepted, which allows rotation without downtime (see `runtime.cli.rotation`).
 
     # made by `ringcast secret new`
-    rc1.1795344000.bTGv…        the version, when it was made (seconds), 32 random bytes in base64
+    rc1.1795344000.bTGv…        version, creation time (Unix seconds), 32 random bytes in base64
 
-A secret may also be given as bytes. Those are measured first: what is short or repeats itself is
-refused, and so is what reads like a passphrase, for a cluster's secret can be guessed at leisure by
-whoever has recorded one datagram.
+A secret may also be given as bytes. Short, repetitive and passphrase-like values are rejected, because one recorded
+datagram is enough for an offline guessing attack.
 
-What a text says counts, and not how it was saved: see `saved`.
+The encoding and line endings of a text file do not affect the secret: see `text_files`.
 """
 
 from __future__ import annotations
@@ -51,10 +49,10 @@ _HEADER = """\
 """
 
 Where = str | bytes | os.PathLike[str]
-"""How a secret is given: a path, or its bytes."""
+"""A secret, given as a file path or as bytes."""
 
 _taken: dict[str, bytes] = {}
-"""Secrets that stood in the environment, and were removed from it: the process's next node needs them, too."""
+"""Secrets removed from the environment, kept for nodes that this process starts later."""
 
 
 @dataclass(frozen=True)
@@ -101,7 +99,7 @@ class Secret:
 
     @property
     def oldest(self) -> Key:
-        """The key that everybody knows who knows any: while a key is being changed, clients know this one."""
+        """The oldest key. During a rotation, this is the key that all clients know."""
         return min(reversed(self.keys), key=lambda key: key.made)
 
     def render(self) -> str:
@@ -110,17 +108,17 @@ class Secret:
 
     @classmethod
     def parse(cls, data: bytes, what: str) -> Secret:
-        """Return the secret that the bytes hold: lines of keys, or one key as it is.
+        """Parse a secret: either key lines or a single raw key.
 
         Args:
-            data: From a file or an argument.
-            what: What it is called in errors.
+            data: The content of a file, or an argument.
+            what: The source's name in error messages.
 
         Raises:
-            ConfigError: If a key is short, can be guessed, comes twice, or a line is something else.
+            ConfigError: If a key is short, guessable or duplicated, or a line is not a key.
         """
         data = said(bytes(data))
-        has_keys = re.search(rb"rc1\.\d{9,12}\.", data) is not None  # beside notes in any language
+        has_keys = re.search(rb"rc1\.\d{9,12}\.", data) is not None  # the file may also have non-ASCII comments
         if not _is_text(data) and not has_keys:
             return cls((Key(_measured(data, what)),))
         text = data.strip()
@@ -140,16 +138,16 @@ class Secret:
 
     @classmethod
     def read(cls, path: Path) -> Secret:
-        """Return the secret in a file.
+        """Read a secret from a file.
 
         Raises:
-            ConfigError: If it cannot be read, others may read it, or it holds no good secret.
+            ConfigError: If the file is unreadable, accessible to other users, or not a valid secret.
         """
         return cls.parse(read_private(path, "the cluster secret"), f"the cluster secret {path}")
 
 
 def _is_text(data: bytes) -> bool:
-    """Return whether the bytes were written as text; random ones are taken as they are, blanks at their ends, too."""
+    """Return whether the data is ASCII text. Binary keys are used verbatim, without stripping whitespace."""
     return data.isascii() and all(byte >= 32 or byte in b"\t\r\n" for byte in data)
 
 
@@ -170,7 +168,7 @@ def _key_of(line: bytes, what: str) -> Key:
 
 
 def _strong(data: bytes, what: str) -> bytes:
-    """Return a key that was given as it is, unless it is weak."""
+    """Return a raw text key, or raise `ConfigError` if it is weak."""
     _measured(data, what)
     if not re.fullmatch(rb"[0-9a-fA-F]+", data):
         kinds = (rb"[a-z]", rb"[A-Z]", rb"[0-9]")
@@ -189,15 +187,15 @@ def _measured(data: bytes, what: str) -> bytes:
 
 
 def _bits(data: bytes) -> float:
-    """Return an upper bound of the information in the bytes, were they drawn independently."""
+    """Estimate the entropy of the data in bits, assuming independent bytes (an upper bound)."""
     return -sum(count * math.log2(count / len(data)) for count in Counter(data).values())
 
 
 def take_secret(environment: MutableMapping[str, str] = os.environ) -> bytes | None:
-    """Take ``RINGCAST_SECRET`` out of the environment; return the secret that stood there, now or before.
+    """Remove ``RINGCAST_SECRET`` from the environment and return it. Later calls return the saved value.
 
-    Whatever starts calls this first, also what needs no secret: else the processes that it starts, and reports of
-    crashes, would hold it.
+    Every entry point calls this first, even if it needs no secret, to keep the secret out of subprocesses and crash
+    reports.
     """
     if "RINGCAST_SECRET" in environment:
         is_set = variable("RINGCAST_SECRET", environment) is not None
@@ -214,21 +212,21 @@ def take_secret(environment: MutableMapping[str, str] = os.environ) -> bytes | N
 def find_secret(
     given: Where | None, environment: MutableMapping[str, str] = os.environ
 ) -> tuple[bytes, Path | None, bool]:
-    """Find the secret that a node was given, or make this user's own.
+    """Find the configured secret, or fall back to the user's local secret.
 
-    The order: the argument, ``RINGCAST_SECRET_FILE``, ``RINGCAST_SECRET`` (see `take_secret`), and a file in this
-    user's data folder that is made on first use.
+    The search order is: `given`, ``RINGCAST_SECRET_FILE``, ``RINGCAST_SECRET`` (see `take_secret`), and a file in the
+    user's data folder that is created on first use.
 
     Args:
         given: A path, or the bytes of a secret.
-        environment: Where variables are looked up.
+        environment: The environment variables.
 
     Returns:
-        The bytes, the file that they came from (or None), and whether somebody named it: the one that
-        was made for this user serves nodes on the loopback only.
+        The bytes, their file (or None), and whether the secret was configured explicitly. The local secret is for
+        loopback nodes only.
 
     Raises:
-        ConfigError: If there is one that cannot be used.
+        ConfigError: If the secret cannot be read or created.
     """
     taken = take_secret(environment)
     if isinstance(given, (bytes, bytearray)):

@@ -1,8 +1,7 @@
-"""A secret on its way to processes that this one starts, which is not to stand in their environment.
+"""Passes a secret to child processes through a private file instead of the environment.
 
-Whoever may look at a process sees the environment that it was started with, for as long as it lives, whatever it takes
-out of it. A file can be shown to this user alone. Where the system has files that are in memory only, it is one: it
-ends with this process, however that ends.
+A process's initial environment stays visible for its whole life, even after it unsets a variable. A file can be
+restricted to the current user. Where possible the file is in memory, so it disappears even if this process is killed.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ __all__ = ["handed"]
 
 @contextmanager
 def handed(secret: bytes) -> Iterator[Path]:
-    """Lay a secret into a file that only this user can read; return its path, which is good until the end."""
+    """Write a secret to a private file and yield its path, which is valid until the context exits."""
     if hasattr(os, "memfd_create"):
         with os.fdopen(os.memfd_create("ringcast secret"), "wb") as file:
             os.fchmod(file.fileno(), 0o600)

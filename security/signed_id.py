@@ -1,13 +1,11 @@
-"""Ids of nodes that hold the cluster's secret: they tell, signed, who was given a credential instead.
+"""Determines from a node's id whether the node holds the cluster secret or only a credential.
 
-Who holds the secret makes up an id, twelve hexadecimal digits, and issues itself a certificate for exactly that
-name. A credential names its holder as whoever issued it liked, and that node is called ``NAME.…``. No certificate
-speaks for an id that does not begin with its own name, and a credential is never issued for a name that looks like a
-made-up id. So an id of this form can be proved with the secret alone, and every member can tell it from the view,
-without asking anybody.
+A node with the secret generates an id of twelve hex digits and issues itself a certificate for that name. A node with a
+credential has the id ``NAME.…``. A certificate covers only ids that start with its name, and no node credential is
+issued for a name of twelve hex digits. So only a holder of the secret can authenticate with such an id, and the view
+alone shows which members hold the secret.
 
-With an authority of your own all nodes have names that were given, and nothing can be told from them, unless the
-certificate is for any name, ``*``.
+With an external CA all names are assigned, so ids reveal nothing, unless the certificate has the name ``*``.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Asyncio's streams over a `Tunnel`, for conversations where speed does not matter.
+"""Asyncio streams over a `Tunnel`, for connections where speed does not matter.
 
-Either function returns once both ends are verified; who is there is for `Trust.peer` to say. Limits of
-time are the caller's: when it is cancelled meanwhile nothing stays open.
+Both functions return after the TLS handshake; the caller then checks the identity with `Trust.peer`. The caller also
+sets the timeout. Cancellation closes the connection.
 
-All that has come can be read, however the connection ended. Who reads on is told: after the other end's
-goodbye that this is the end, as asyncio does; else by the `ConnectionResetError`, for more may be missing.
+All received data stays readable after the connection ends. Further reads return EOF if the peer sent ``close_notify``.
+Otherwise they raise `ConnectionResetError`, because data may be missing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ __all__ = ["accepted", "dialled"]
 
 
 class _Reader(asyncio.StreamReader):
-    """Gives all that has come before it says that the connection was cut."""
+    """A stream reader that returns all buffered data before it reports a connection reset."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class _Reader(asyncio.StreamReader):
 
 
 class _Inside(asyncio.StreamReaderProtocol):
-    """The protocol of a stream, which also says when the tunnel is open."""
+    """A stream protocol with a future that resolves when the tunnel is open."""
 
     def __init__(self, reader: _Reader) -> None:
         super().__init__(reader)
@@ -65,14 +65,14 @@ class _Inside(asyncio.StreamReaderProtocol):
         super().connection_lost(exc)
         if not self.opened.done():
             self.opened.set_exception(exc or ConnectionAbortedError("closed at once"))
-            self.opened.exception()  # whoever was cancelled meanwhile does not ask any more
+            self.opened.exception()  # mark as retrieved: the waiter may have been cancelled
 
     async def streams(self, raw: asyncio.BaseTransport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Return the streams once the tunnel is open; close everything if it does not open."""
         try:
             transport = await self.opened
         except BaseException as error:
-            if not isinstance(error, OSError):  # else the tunnel still lets the other end hear why
+            if not isinstance(error, OSError):  # after an OSError the tunnel is still sending its alert
                 assert isinstance(raw, asyncio.WriteTransport)
                 raw.abort()
             raise
@@ -82,16 +82,16 @@ class _Inside(asyncio.StreamReaderProtocol):
 async def dialled(
     host: str, port: int, context: ssl.SSLContext | None, prologue: bytes
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Return the streams of a connection to there.
+    """Open a connection and return its streams.
 
     Args:
-        host: A name or an address.
-        port: Where it listens.
-        context: Of `Trust.dialling`; None for a connection in clear.
-        prologue: Is sent in clear, ahead of TLS.
+        host: A host name or IP address.
+        port: The peer's port.
+        context: From `Trust.dialling`; None for plaintext.
+        prologue: Bytes to send in plaintext before the handshake.
 
     Raises:
-        OSError: If nobody is there, or the handshake failed; see `explained`.
+        OSError: If the connection or the handshake fails; see `explained`.
     """
     inside = _Inside(_Reader())
     protocol = inside if context is None else Tunnel(context, inside, prologue=prologue)
@@ -105,14 +105,14 @@ async def dialled(
 async def accepted(
     connection: socket.socket, context: ssl.SSLContext | None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Return the streams of a connection that another has dialled.
+    """Return the streams of an accepted connection.
 
     Args:
-        connection: Non-blocking; is closed with the streams, or if this raises.
-        context: Of `Trust.serving`; None for a connection in clear.
+        connection: A non-blocking socket. It is closed with the streams, or on failure.
+        context: From `Trust.serving`; None for plaintext.
 
     Raises:
-        OSError: If the handshake failed; see `explained`.
+        OSError: If the handshake fails; see `explained`.
     """
     inside = _Inside(_Reader())
     protocol = inside if context is None else Tunnel(context, inside, is_server=True)

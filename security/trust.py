@@ -1,12 +1,13 @@
-"""`Trust`: what one node, or one command, presents to others, and whom it believes.
+"""`Trust`: the certificate and trusted CAs of a node or command, and the checks on its peers.
 
-It is used from both threads of a node. What changes (a secret's file, a certificate that grows old)
-is replaced as a whole by `refresh`; whoever reads gets the old or the new, never a mixture.
+Both threads of a node use the same `Trust`. `refresh` replaces the key material as a whole, so a reader sees either the
+old or the new material.
 
-A connection is believed in three steps: TLS 1.3 has verified the certificate against the authorities;
-`peer` has found the right channel, role and cluster in it; and whoever uses the connection compares
-the identity with the node that was dialled, with the hello, and with the key that the membership has
-pinned for that member.
+A connection is authenticated in three steps:
+
+1. TLS 1.3 verifies the certificate against the trusted CAs.
+2. `Trust.peer` checks the channel, role and cluster.
+3. The caller compares the identity with the expected node, the hello frame, and the key pinned by the membership.
 """
 
 from __future__ import annotations
@@ -34,21 +35,23 @@ from .signed_id import is_own_id
 __all__ = ["LEEWAY", "Trust", "admitted", "explained", "has_expired"]
 
 LEEWAY = 3.0
-"""Seconds for which a connection outlives the certificate that it rests on: files are looked at once a second, so a
-credential that was renewed just in time is shown a little later, and clocks differ."""
+"""Seconds for which a connection stays open after its certificate expires.
+
+This allows for clock skew and for last-moment renewals, since files are checked only once a second.
+"""
 
 ENDING = 10.0
-"""Seconds before that end in which who has not shown a new certificate is asked for it."""
+"""Seconds before a connection expires during which the peer is asked for a renewed certificate."""
 
 
 class Trust:
-    """What one process presents, and whom it believes.
+    """The current certificate, trusted CAs and gossip keys of a node or command.
 
     Attributes:
-        node_id: The id of the node that this is for.
+        node_id: This node's id.
         cluster: The cluster's name.
-        is_encrypted: Whether connections use TLS; False only with ``Node(tls=False)`` on the loopback.
-        is_named: Whether somebody gave a secret; the one made for this user is for the loopback only.
+        is_encrypted: Whether connections use TLS; False only with ``Node(tls=False)`` on loopback.
+        is_named: Whether a secret was configured explicitly. The user's local secret is for loopback only.
     """
 
     def __init__(
@@ -62,26 +65,25 @@ class Trust:
         unique: str | None = None,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """Read and derive everything.
+        """Load the key material and choose the node id.
 
         Args:
-            origin: What the certificate is made of.
+            origin: The source of the key material.
             cluster: The cluster's name.
-            node_id: The whole id of the node; by default it is made of the name in its credential, if there is
-                one, and of `unique`.
+            node_id: The full node id. By default, the name in the credential (if any) followed by `unique`.
             is_encrypted: Whether connections use TLS.
-            is_named: Whether somebody gave a secret.
-            unique: What no other node's id has, in hexadecimal; made up by default.
-            clock: Tells seconds since 1970; `time.time` by default.
+            is_named: Whether a secret was configured explicitly.
+            unique: The unique part of the node id, in hex; random by default.
+            clock: Returns the Unix time in seconds; `time.time` by default.
 
         Raises:
-            ConfigError: If something is there that cannot be used.
+            ConfigError: If the secret, credential or certificate is unusable.
         """
         self.cluster = cluster
         self.is_encrypted = is_encrypted
         self.is_named = is_named
         self._origin = origin
-        self._clock = clock if clock is not None else time.time  # looked up here, so that it can be a simulated one
+        self._clock = clock if clock is not None else time.time  # looked up late, so a simulation can replace it
         from .authority import OwnKey
 
         self._own = OwnKey()
@@ -91,22 +93,22 @@ class Trust:
         self._seen = _signature(origin.files)
         self._contexts: dict[tuple[bytes, bool], ssl.SSLContext] = {}
         self._ends: set[float] = set()
-        """When connections end that rest on certificates which nodes have shown, in seconds since 1970."""
+        """Unix times at which connections expire with the certificates of peer nodes."""
         self._has_said_so = False
         self.seated: frozenset[str] = frozenset()
-        """The ids of the members of the present view."""
+        """The ids of the members of the current view."""
         self._dropped: set[str] = set()
-        """Ids of keys of the secret that a credential names, and members accept no more."""
+        """Ids of keys in this node's credential that members no longer accept."""
         self._material: Material = self._read(self._clock())
         self._identity: Identity = _identity_in(self._material)
         self.key = self._identity.key
         self._log = get_logger("ringcast").bind(node=self.node_id)
 
     def _read(self, now: float) -> Material:
-        """Return what the origin makes now, without what counts no more in a credential.
+        """Load the current material, omitting a credential's dropped keys and outdated CAs.
 
         Raises:
-            ConfigError: If something is there that cannot be used.
+            ConfigError: If the secret, credential or certificate is unusable.
         """
         material = self._origin.material(self.cluster, self.node_id, self._own, now)
         if not isinstance(self._origin, FromCredential):
@@ -126,13 +128,13 @@ class Trust:
         )
 
     def heed(self, accepted: object) -> None:
-        """A member that has the secret says which keys it accepts: what was dropped counts in a credential no more."""
+        """Drop the credential's keys that are missing from `accepted`, as reported by a member with the secret."""
         if not isinstance(self._origin, FromCredential) or not isinstance(accepted, list):
             return
         told = set(map(str, cast("list[object]", accepted)))
         if self.signing in told and (dropped := set(self.accepted) - told):
             self._dropped |= dropped
-            self._seen = ()  # so that the next look at the file takes it in
+            self._seen = ()  # force a reload at the next `refresh`
 
     @classmethod
     def found(
@@ -144,17 +146,17 @@ class Trust:
         node_id: str | None = None,
         unique: str | None = None,
     ) -> Trust:
-        """Return the trust that a node's options and the environment describe.
+        """Create a `Trust` from a node's options and the environment.
 
         Args:
-            secret: See `find_secret`; may be a credential for a node.
+            secret: See `find_secret`; may also be a node's credential.
             cluster: The cluster's name.
-            tls: `Certificates` of an authority of your own; False for connections without TLS.
-            node_id: The node's id; made up by default.
-            unique: What is kept of the id from one start to the next, where something is.
+            tls: `Certificates` from an external CA; False for connections without TLS.
+            node_id: The node's id; generated by default.
+            unique: The unique part of the id, if it persists across restarts.
 
         Raises:
-            ConfigError: If something is there that cannot be used.
+            ConfigError: If the secret, credential or certificate is unusable.
         """
         if tls not in (None, True, False) and not isinstance(tls, Certificates):
             raise ConfigError(f"tls={tls!r}: it takes Certificates(ca=…, cert=…, key=…), or False on the loopback")
@@ -173,17 +175,17 @@ class Trust:
         return cls(origin, cluster, node_id, is_encrypted=tls is not False, is_named=is_named, unique=unique)
 
     def __repr__(self) -> str:
-        """Show whom it is for, and no secrets."""
+        """Show the node, cluster and key id, but no secrets."""
         return f"<Trust of node {self.node_id} of cluster {self.cluster!r}, key {self._material.signing}>"
 
     @property
     def gossip_keys(self) -> tuple[tuple[bytes, bytes], ...]:
-        """Ids (4 bytes) and keys (32 bytes) of datagrams; the first seals, all open."""
+        """Pairs of id (4 bytes) and key (32 bytes) for datagrams. The first encrypts; all decrypt."""
         return self._material.gossip_keys
 
     @property
     def tags(self) -> tuple[str, ...]:
-        """What is announced (the first) and looked for (all)."""
+        """The discovery tags. The first is announced; all are searched for."""
         return self._material.tags
 
     @property
@@ -198,67 +200,66 @@ class Trust:
 
     @property
     def accepted(self) -> tuple[str, ...]:
-        """The ids of all keys of the secret that this node believes."""
+        """The ids of the secret's keys that this node accepts."""
         return self._material.accepted
 
     @property
     def node_authorities(self) -> bytes:
-        """The authorities whose nodes are believed (PEM): what a client is told when they change."""
+        """The trusted CAs for nodes (PEM), which are sent to clients when they change."""
         return self._material.nodes
 
     @property
     def certificate(self) -> bytes:
-        """What this node shows to other nodes (PEM)."""
+        """The certificate that this node presents to other nodes (PEM)."""
         return self._material.leaf.certificate
 
     @property
     def is_issued(self) -> bool:
-        """Whether somebody else has issued this node's certificate, so that others hold it to its end."""
+        """Whether this node's certificate is not self-issued, so that peers enforce its expiry."""
         return self.was_issued(self._identity)
 
     @property
     def has_ended(self) -> bool:
-        """Whether this node's credential has ended, so that others close their connections to it.
+        """Whether this node's credential has expired, so that peers are about to disconnect.
 
-        It is said while these are still there, for the node has actors to hand over.
+        Becomes true while the connections are still open, to let the node hand over its actors.
 
-        Not said of certificates of an authority of your own: those of all nodes may end on one day, and then nobody is
-        left to go on without them.
+        Always false with an external CA: all certificates may expire together, leaving no node to take over.
         """
         return isinstance(self._origin, FromCredential) and self._clock() > self._identity.until + LEEWAY / 2
 
     def was_issued(self, identity: Identity) -> bool:
-        """Return whether a certificate was issued to its holder; who has the secret issues its own, again and again."""
+        """Return whether a certificate was issued to its holder, rather than self-issued with the secret."""
         is_own = identity.role == NODE and is_own_id(identity.name) and not isinstance(self._origin, FromCertificates)
         return not is_own
 
     def accepts(self, identity: Identity) -> bool:
-        """Return whether an identity that was believed once still is: it has not ended, nor has its authority.
+        """Return whether an authenticated identity is still valid: not expired, and its CA still trusted.
 
-        A member stays one for as long as a view holds it: a cluster of two would stand still if it were cut off.
+        Expiry is ignored for members of the current view, because disconnecting one would stall a two-node cluster.
         """
         if self.is_over(identity) and not any(map(identity.speaks_for, self.seated)):
             return False
         if isinstance(self._origin, FromCertificates):
-            return True  # an authority of your own may be named as it likes, even as ours are
+            return True  # an external CA may have any name, even one that looks like a derived CA's
         return identity.signed_by is None or identity.signed_by in self._material.accepted
 
     def is_over(self, identity: Identity) -> bool:
-        """Return whether what was issued to somebody has ended, connections included."""
+        """Return whether an issued certificate expired more than `LEEWAY` seconds ago."""
         return self.was_issued(identity) and self._clock() > identity.until + LEEWAY
 
     def is_ending(self, identity: Identity) -> bool:
-        """Return whether that will be so soon."""
+        """Return whether `is_over` will be true within `ENDING` seconds."""
         return self.was_issued(identity) and self._clock() > identity.until + LEEWAY - ENDING
 
     # ---- TLS -----------------------------------------------------------------------------------
 
     def serving(self, channel: bytes) -> ssl.SSLContext | None:
-        """Return the context for connections that others dialled; None without TLS."""
+        """Return the SSL context for incoming connections; None without TLS."""
         return self._context(channel, serves=True) if self.is_encrypted else None
 
     def dialling(self, channel: bytes) -> ssl.SSLContext | None:
-        """Return the context for connections that this node dials; None without TLS."""
+        """Return the SSL context for outgoing connections; None without TLS."""
         return self._context(channel, serves=False) if self.is_encrypted else None
 
     def _context(self, channel: bytes, *, serves: bool) -> ssl.SSLContext:
@@ -276,15 +277,15 @@ class Trust:
         return context
 
     def peer(self, connection: ssl.SSLObject | ssl.SSLSocket, channel: bytes, expected: str | None = None) -> Identity:
-        """Return who is at the other end of a connection whose TLS handshake is done.
+        """Check and return the peer's identity after the TLS handshake.
 
         Args:
-            connection: What the transport has as ``ssl_object``.
-            channel: What the connection is for.
-            expected: The id of the node that was dialled; None where others dialled.
+            connection: The transport's ``ssl_object``.
+            channel: The connection's channel.
+            expected: The id of the node that was dialled; None for an incoming connection.
 
         Raises:
-            HandshakeRefused: Naming both sides' values.
+            HandshakeRefused: If the channel, role, cluster or node id does not match.
         """
         agreed = connection.selected_alpn_protocol()
         if agreed != ALPN[channel]:
@@ -293,19 +294,19 @@ class Trust:
         if der is None:
             raise HandshakeRefused("it has shown no certificate")
         identity = admitted(der, channel, self.cluster, expected)
-        if identity.role == NODE and self.was_issued(identity):  # clients' connections know their end themselves
+        if identity.role == NODE and self.was_issued(identity):  # client connections track their own expiry
             self._ends.add(identity.until + LEEWAY)
         return identity
 
-    # ---- change ----------------------------------------------------------------------------------
+    # ---- reloading -----------------------------------------------------------------------------
 
     def refresh(self) -> bool:
-        """Read files that have changed, and renew a certificate that grows old.
+        """Reload changed files, and renew the certificate when due.
 
-        What is wrong with a file is logged, and what was there stays in force.
+        An invalid file is logged, and the previous material stays in use.
 
         Returns:
-            Whether something is new: also if what others have shown has ended, so that connections must be looked at.
+            Whether connections must be checked again, because the material changed or a peer's certificate expired.
         """
         now = self._clock()
         over = {end for end in tuple(self._ends) if end < now}
@@ -338,7 +339,7 @@ class Trust:
         return True
 
     def _note_end(self, now: float) -> None:
-        """Say once that this node's own certificate has ended."""
+        """Log once that this node's certificate has expired."""
         if now > self._identity.until and self.is_issued and not self._has_said_so:
             self._has_said_so = True
             self._log.error(
@@ -348,10 +349,9 @@ class Trust:
 
 
 def _show_who_asks(context: ssl.SSLContext, name: str, other: ssl.SSLContext) -> None:
-    """Have a server show the certificate of another context to those who ask for this name.
+    """Make a server context switch to `other` for clients that send the SNI name `name`.
 
-    While the secret is being changed, clients with an older credential know the older authority only, and those with a
-    newer one believe it no more.
+    During a rotation, older credentials trust only the older CA, and newer credentials no longer trust that CA.
     """
 
     def choose(connection: ssl.SSLSocket | ssl.SSLObject, asked: str | None, _: ssl.SSLContext) -> None:
@@ -362,10 +362,10 @@ def _show_who_asks(context: ssl.SSLContext, name: str, other: ssl.SSLContext) ->
 
 
 def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = None) -> Identity:
-    """Return the identity in a verified certificate, if it fits the channel and the cluster.
+    """Check and return the identity in a verified certificate.
 
     Raises:
-        HandshakeRefused: Naming both sides' values.
+        HandshakeRefused: If the role, cluster or node id does not match.
     """
     identity = identity_of(der)
     wanted = CLIENT if channel == CLIENTS and expected is None else NODE
@@ -381,12 +381,12 @@ def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = No
 
 
 def has_expired(error: BaseException | None) -> bool:
-    """Return whether a TLS handshake has failed because the other end's certificate has ended."""
+    """Return whether a TLS handshake failed because the peer's certificate has expired."""
     return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == 10
 
 
 def explained(error: BaseException) -> str:
-    """Return what an error of a TLS handshake, or right after it, means in words, and what to do."""
+    """Explain an error raised during or right after a TLS handshake, with its likely cause."""
     text = str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         match error.verify_code:
@@ -413,7 +413,7 @@ _MEANINGS = {
     "UNSUPPORTED_PROTOCOL": "it does not speak TLS 1.3",
     "PROTOCOL_VERSION": "it does not speak TLS 1.3",
 }
-"""What OpenSSL's names of alerts and errors mean here."""
+"""Explanations of OpenSSL's alert and error names."""
 
 
 def _identity_in(material: Material) -> Identity:
@@ -425,7 +425,7 @@ def _identity_in(material: Material) -> Identity:
 
 
 def _signature(files: tuple[Path, ...]) -> tuple[object, ...]:
-    """Return what changes when a file does."""
+    """Return file metadata that changes whenever one of the files changes."""
 
     def one(path: Path) -> object:
         try:

@@ -1,22 +1,20 @@
-"""`Tunnel`: TLS between a socket's transport and a protocol, as links and others use it.
+"""`Tunnel`: a TLS layer between a socket transport and an application protocol.
 
-The event loops have TLS of their own, and three things are missing there. Who refuses a handshake
-closes without saying why: the alert stays in a buffer. The other end of TLS 1.3 has then finished its
-own handshake and sees a closed connection. Each loop does it in its own way, with its own limits. And
-what is in clear before TLS takes a packet, and a moment, of its own.
+The event loops' built-in TLS has three drawbacks:
 
-Towards the socket a tunnel is a protocol, towards the program a transport. Its inside is told of the
-connection once both ends are verified, and sees no byte before that. A handshake that fails ends
-with the alert on its way: the writing side is closed, and what comes is thrown away until the other
-end has closed too, `LINGER` seconds at most; to close at once would reset the connection, and the
-alert with it.
+* A refused handshake closes without sending the alert, so a TLS 1.3 client sees only a closed connection.
+* Behaviour and limits differ between loops.
+* A plaintext prologue costs an extra packet and a delay.
 
-A connection ends in one of two ways. The other end says goodbye (`close_notify`): that is answered, what
-comes after it is thrown away unread, and the inside is told of an orderly end. Or the bytes end without one:
-its process was killed, or something on the way has cut the connection, and more may have been meant to
-come. Then the inside gets a `ConnectionResetError`.
+A tunnel is a protocol to the socket and a transport to the inner protocol. The inner protocol receives
+`connection_made` and data only after the handshake. If the handshake fails, the tunnel sends the alert and shuts down
+writing. It then discards input until the peer closes, for at most `LINGER` seconds. Closing immediately would reset the
+connection and lose the alert.
 
-Other limits of time are the user's: the transport that the loop returned is there to be aborted.
+When the peer sends ``close_notify``, the tunnel replies, discards later data, and reports a clean close. EOF without
+``close_notify`` means that data may be missing, so the inner protocol gets a `ConnectionResetError`.
+
+The caller enforces all other timeouts by aborting the socket transport.
 
 References:
     RFC 8446, "TLS 1.3", section 6.1: closure alerts.
@@ -33,25 +31,25 @@ from typing import Any, cast
 __all__ = ["LINGER", "Tunnel"]
 
 LINGER = 1.0
-"""Seconds for which the other end may take in why its handshake was refused, or, once it has said goodbye, what
-was written before."""
+"""Seconds that the peer has to read a handshake alert, or to read pending data after sending ``close_notify``."""
 
 STALLED = 10.0
-"""Seconds without any progress after which a closed connection is given up, whose other end does not take what was
-written: its kernel may be there for ever."""
+"""Seconds without write progress before a closing connection is aborted: the peer may never read again."""
 
 CUT = "it ended without a goodbye: its process was killed, or something on the way has cut it"
-"""What the inside is told of a connection whose bytes have just ended."""
+"""The error message for EOF without ``close_notify``."""
 
 _IN_CLEAR = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
 _TLS_ONLY = bytes.fromhex("15030300020228")
-"""The alert ``handshake_failure``. OpenSSL has none for who does not speak TLS at all, and a node with
-tls=False is to learn why it was refused."""
+"""A ``handshake_failure`` alert, so that a node with tls=False learns why it was refused.
+
+OpenSSL sends no alert to a plaintext peer.
+"""
 
 _RECORD = 16 * 1024
-"""Bytes of the longest record."""
+"""Maximum payload of a TLS record, in bytes."""
 _PORTION = 128 * 1024
-"""Bytes that are sealed before they are written: the other end opens them while more are sealed."""
+"""Bytes to encrypt per socket write, so that the peer can decrypt while this side encrypts more."""
 
 
 class Tunnel(asyncio.Protocol, asyncio.Transport):
@@ -60,13 +58,13 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
     def __init__(
         self, context: ssl.SSLContext, inside: asyncio.Protocol, *, is_server: bool = False, prologue: bytes = b""
     ) -> None:
-        """Wait for a transport.
+        """Set up the TLS state. The handshake starts in `connection_made`.
 
         Args:
-            context: Of `Trust.serving` or `Trust.dialling`.
-            inside: Takes what comes; if the handshake fails it only gets `connection_lost`, with the error.
-            is_server: Whether the other end has dialled.
-            prologue: Is sent in clear, ahead of TLS.
+            context: From `Trust.serving` or `Trust.dialling`.
+            inside: The inner protocol. If the handshake fails, it gets only `connection_lost` with the error.
+            is_server: Whether the peer opened the connection.
+            prologue: Bytes to send in plaintext before the handshake.
         """
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -79,12 +77,12 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._is_closing = False
         self._has_ended = False
         self._has_parted = False
-        """Whether the other end has said goodbye."""
+        """Whether the peer has sent ``close_notify``."""
         self._was_cut = False
-        """Whether its bytes have ended without one."""
+        """Whether EOF arrived without ``close_notify``."""
         self._linger: asyncio.TimerHandle | None = None
 
-    # ---- towards the socket ------------------------------------------------------------------------
+    # ---- protocol interface, called by the socket transport ----------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin the handshake."""
@@ -94,26 +92,26 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._is_opened()
 
     def data_received(self, data: bytes) -> None:
-        """Take in what came: of the handshake, or for the inside."""
+        """Continue the handshake, or decrypt the data for the inner protocol."""
         if self._is_open:
             self._incoming.write(data)
             self._read()
-        elif not self._is_closing:  # else nobody wants it, and it may come without end
+        elif not self._is_closing:  # discard input while closing, or the buffer could grow without bound
             self._incoming.write(data)
             if self._is_opened():
                 self._read()
 
     def eof_received(self) -> None:
-        """The other end sends nothing more; the socket's transport closes itself."""
+        """Record whether the EOF was unexpected. The socket transport then closes itself."""
         self._was_cut = self._is_open and not self._is_closing
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the inside, once."""
+        """Notify the inner protocol, at most once, that the connection has ended."""
         self._raw = None
         if self._linger is not None:
             self._linger.cancel()
         if self._has_parted:
-            exc = None  # it may have closed before our goodbye came, which then resets the connection
+            exc = None  # our close_notify causes a harmless reset if the peer has already closed
         elif exc is None and not self._is_open:
             exc = ConnectionAbortedError("the TLS handshake was broken off: is it another program, or with tls=False?")
         elif exc is None and self._was_cut:
@@ -121,17 +119,17 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._end(exc)
 
     def pause_writing(self) -> None:
-        """Pass on that the socket takes no more for now."""
+        """Tell the inner protocol to pause writing."""
         if self._is_open:
             self._inside.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass on that it does again."""
+        """Tell the inner protocol to resume writing."""
         if self._is_open:
             self._inside.resume_writing()
 
     def _is_opened(self) -> bool:
-        """Go on with the handshake; return whether it is done, and the inside wants to read."""
+        """Advance the handshake; return whether it is complete and the tunnel is still open."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -146,7 +144,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         return not self.is_closing()
 
     def _read(self) -> None:
-        """Pass on all that can be opened, at once: mostly one record, and nothing behind it."""
+        """Decrypt and deliver all complete records, with a fast path for a single record."""
         try:
             record = self._unseal(_RECORD)
         except ssl.SSLError as error:
@@ -160,14 +158,14 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._inside.data_received(record)
 
     def _open_all(self, records: list[bytes], end: ssl.SSLError | None = None) -> None:
-        """Do so with several records, or with what ends the conversation: an error, or a read that gives nothing."""
+        """Decrypt the remaining records, deliver them together, then handle any error or ``close_notify``."""
         is_over = not records
         try:
             while not is_over and self._incoming.pending:
                 record = self._unseal(_RECORD)
                 if record:
                     records.append(record)
-                else:  # the goodbye: from now on nothing is taken in any more, nor raised
+                else:  # close_notify: further reads would neither consume input nor raise
                     is_over = True
         except ssl.SSLError as error:
             end = error
@@ -176,14 +174,14 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         if records:
             self._inside.data_received(records[0] if len(records) == 1 else b"".join(records))
         if isinstance(end, ssl.SSLWantReadError):
-            return  # half a record
+            return  # incomplete record
         if end is not None and not isinstance(end, ssl.SSLZeroReturnError):
             self._refuse(end)
         elif is_over or end is not None:
             self._part()
 
     def _part(self) -> None:
-        """Answer the other end's goodbye, and close."""
+        """Reply to the peer's ``close_notify``, and close."""
         self._has_parted = True
         self._incoming.read()
         if not self._is_closing:
@@ -196,7 +194,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._linger = asyncio.get_running_loop().call_later(LINGER, self._raw.abort)
 
     def _refuse(self, error: ssl.SSLError) -> None:
-        """Let the alert out, and end."""
+        """Send the TLS alert and fail the connection."""
         self._flush()
         raw = self._raw
         if raw is not None:
@@ -218,16 +216,16 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._has_ended = True
             self._inside.connection_lost(error)
 
-    # ---- towards the program -----------------------------------------------------------------------
+    # ---- transport interface, called by the inner protocol -----------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Send it, in records of its own."""
+        """Encrypt and send the data, in its own TLS records."""
         if self._raw is not None and not self._is_closing:
             self._seal_all(data)
             self._raw.write(self._outgoing.read())
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        """Send all of it, with one write to the socket for each `_PORTION`."""
+        """Encrypt and send the buffers, with one socket write per `_PORTION` bytes."""
         if self._raw is not None and not self._is_closing:
             for data in list_of_data:
                 for start in range(0, len(data), _PORTION):
@@ -242,19 +240,19 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             sent += self._seal(memoryview(data)[sent:])
 
     def close(self) -> None:
-        """Say goodbye and close, once what was written has left."""
+        """Send ``close_notify``, and close once the buffered data is sent."""
         if self._raw is None or self._is_closing:
             return
         self._is_closing = True
         if self._is_open:
-            with contextlib.suppress(ssl.SSLError):  # it wants the other end's goodbye, which we do not wait for
+            with contextlib.suppress(ssl.SSLError):  # do not wait for the peer's close_notify
                 self._tls.unwrap()
             self._flush()
         self._raw.close()
         self._look_on()
 
     def _look_on(self, unsent: int = 0) -> None:
-        """Give up if nothing more has left since `unsent` bytes were left to be sent."""
+        """Abort if the write buffer still holds `unsent` bytes; otherwise check again later until it is empty."""
         left = self.get_write_buffer_size()
         if left and left == unsent:
             self.abort()
@@ -262,33 +260,33 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._linger = asyncio.get_running_loop().call_later(STALLED, self._look_on, left)
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close immediately, discarding buffered data."""
         self._is_closing = True
         if self._raw is not None:
             self._raw.abort()
 
     def is_closing(self) -> bool:
-        """Return whether it is closed, or about to be."""
+        """Return whether the tunnel is closing or closed."""
         return self._is_closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return ``ssl_object``, or what the socket's transport knows."""
+        """Return ``ssl_object``, or delegate to the socket transport."""
         if name == "ssl_object":
             return self._tls
         return default if self._raw is None else self._raw.get_extra_info(name, default)
 
     def pause_reading(self) -> None:
-        """Take in no more for now."""
+        """Pause reading from the socket."""
         if self._raw is not None:
             self._raw.pause_reading()
 
     def resume_reading(self) -> None:
-        """Take in more."""
+        """Resume reading from the socket."""
         if self._raw is not None:
             self._raw.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set when the inside is told to pause; bytes as they are on the wire."""
+        """Set the high and low water marks for writing, in encrypted bytes."""
         if self._raw is not None:
             self._raw.set_write_buffer_limits(high, low)
 

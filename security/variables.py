@@ -1,8 +1,7 @@
-"""The variables of the environment that ringcast reads, as people and platforms write them.
+"""Reads ringcast's environment variables, tolerating common deployment mistakes.
 
-A variable that is set and empty means the same as none: a compose file has ``RINGCAST_STORE: ${STORE}``, or a chart a
-value that is not filled in. Quotes around a value are taken away, for ``docker run --env-file`` leaves them there, and
-so is the ``\\r`` of a file with Windows line ends.
+An empty variable counts as unset, because Compose files and Helm charts produce empty values. Surrounding quotes are
+removed, because ``docker run --env-file`` keeps them. So is the carriage return of Windows line endings.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ __all__ = ["variable"]
 
 
 def variable(name: str, environment: Mapping[str, str] = os.environ) -> str | None:
-    """Return the value of a variable; None if it is not set, or there is nothing in it."""
+    """Return a variable's value, or None if the variable is unset or empty."""
     value = environment.get(name, "")
     if name == "RINGCAST_CLUSTER" and value.strip("\r\n \t\"'"):
-        # Nodes compare the name letter by letter: those of earlier releases take it as it is written.
+        # Keep quotes and spaces: cluster names must match exactly, and earlier releases use the value verbatim.
         return value.strip("\r\n")
     return unquoted(value) or None

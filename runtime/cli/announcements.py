@@ -1,7 +1,7 @@
-"""Who announces itself: nodes that do, heard by one that does not.
+"""Listens for the zeroconf announcements of nodes, without announcing this process.
 
-A node's own `Zeroconf` announces as well as browses; whoever only looks must not be dialled. What is
-announced is anybody's word: who is there has still to prove who it is.
+A node's `Zeroconf` source also announces, but nodes must not try to connect to a command. Announcements are not
+authenticated: a node proves its identity later, in the TLS handshake.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from ...discovery.sources.multicast import SERVICE_TYPE, address_in, tag_in
 SEARCH = 2.5
 """Seconds to look for a node."""
 SETTLE = 0.25
-"""Seconds to look for more after the first: a cluster that fell apart has several views."""
+"""Seconds to look for more nodes after the first, because a partitioned cluster has several views."""
 _ASK_LIMIT_MS = 1000
 _ASKING_MAX = 64
-"""Announcements that are asked about: anyone on the machine can make any number."""
+"""Maximum number of announcements to resolve: any local process can publish an unlimited number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Announced:
-    """What one announcement says: a tag, in hex, and where to dial."""
+    """One announcement: the discovery tag in hex, and the node's address."""
 
     tag: str
     address: str
@@ -40,22 +40,21 @@ class Announced:
 async def announcements(
     interfaces: Sequence[str], tags: Collection[str] | None = None
 ) -> AsyncIterator[asyncio.Queue[Announced]]:
-    """Listen for a while, into a queue.
+    """Yield a queue that receives announcements until the context exits.
 
     Args:
         interfaces: The IPv4 addresses of the interfaces to listen on.
-        tags: The tags to look for; None for all.
+        tags: The discovery tags to look for; None for all.
 
     Raises:
-        OSError: If there is no multicast on the interfaces.
+        OSError: If the interfaces do not support multicast.
     """
     found: asyncio.Queue[Announced] = asyncio.Queue()
     asking: set[asyncio.Task[None]] = set()
 
     async def ask(zeroconf: Multicast, name: str, tag: str) -> None:
         info = AsyncServiceInfo(SERVICE_TYPE, name)
-        # Asked by multicast: the nodes of one machine share port 5353, so an answer to one of its
-        # sockets alone may reach the wrong one.
+        # Request a multicast reply: local nodes share port 5353, so a unicast reply may reach the wrong socket.
         if await info.async_request(zeroconf, _ASK_LIMIT_MS, question_type=DNSQuestionType.QM):
             address = address_in(info)
             if address is not None:

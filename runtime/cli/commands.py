@@ -1,14 +1,10 @@
-"""The command line: `ringcast up` runs nodes; `status`, `members`, `actors`, `locate` look at them.
+"""The `ringcast` command group, and the inspection commands `status`, `members`, `actors` and `locate`.
 
-`ringcast secret` makes and changes what lets nodes be members; `doctor` says why they do not see each other;
-`drain` and `dissolve` tell a node what to do.
-
-Exit codes: 0 all is well, 1 something is wrong with the cluster or it cannot be reached, 2 the
-command was not understood. With ``--json`` a listing is one JSON document on stdout; what there is
-to say about failing goes to stderr.
+Exit codes: 0 for success, 1 if the cluster is unhealthy or unreachable, 2 for a usage error. With ``--json`` a listing
+is one JSON document on stdout. Errors go to stderr.
 
 References:
-    docs/cli.md: every option, and the shapes of the JSON documents.
+    docs/cli.md: every option, and the format of the JSON documents.
 """
 
 from __future__ import annotations
@@ -32,14 +28,14 @@ from .tables import say, show
 from .up import up
 
 SPREADING = 0.5
-"""Seconds for a view to reach everyone before differing views are called a problem."""
+"""Seconds to let a new view reach all members before differing views are reported."""
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.version_option(ringcast.__version__, prog_name="ringcast")
 @click.pass_context
 def cli(context: click.Context) -> None:
-    """Actors for Python that find each other."""
+    """Run and manage clusters of ringcast, a distributed actor runtime for Python."""
     settle(context)
 
 
@@ -53,7 +49,11 @@ cli.add_command(dissolve)
 @cli.command()
 @looking
 def status(look: Look) -> None:
-    """Say of every member whether it answers, and whether all agree on who is in the cluster."""
+    """Check the health of the cluster.
+
+    Shows whether each member responds and is ready, and whether all members agree on the membership. Exits with code 1
+    if the cluster is unhealthy or unreachable.
+    """
 
     async def ask() -> Answer:
         inquiry = look.inquiry()
@@ -80,7 +80,7 @@ def _status(told: list[tuple[Answer, Answer | NoAnswerError]]) -> Answer:
             entry |= {"answers": False, "reason": str(answer)}
         else:
             shown = {name: answer[name] for name in ("cluster", "pid", "ready", "view", "secret", "versions", "stats")}
-            shown["waits_for"] = answer.get("waits_for") or None  # nodes of earlier releases do not say
+            shown["waits_for"] = answer.get("waits_for") or None  # earlier releases omit this field
             entry |= {"answers": True, **shown, "members": len(answer["members"])}
         nodes.append(entry)
     answering = [entry for entry in nodes if entry["answers"]]
@@ -127,7 +127,10 @@ def _answers(entry: Answer) -> bool | str:
 @cli.command()
 @looking
 def members(look: Look) -> None:
-    """List the members, most senior first, as one node sees them."""
+    """List the members of the cluster.
+
+    Shows the membership as one node sees it, most senior member first.
+    """
     seen = run(look.inquiry().first())
     if look.as_json:
         by = {"id": seen["id"], "address": seen["address"]}
@@ -155,7 +158,10 @@ def members(look: Look) -> None:
 @click.option("--class", "wanted", metavar="CLASS", help="Only of this class: its name, or the last part.")
 @click.option("--limit", type=click.IntRange(1, MAX_LISTED), default=1000, show_default=True, help="At most so many.")
 def actors(look: Look, wanted: str | None, limit: int) -> None:
-    """List the actors that are active now, on every member, and those that wait for one."""
+    """List the active actors on all members.
+
+    Also lists actors that are waiting for a node to run on. Exits with code 1 if a member does not respond.
+    """
     inquiry = look.inquiry()
     total, listed, silent = 0, list[Answer](), list[Answer]()
     for member, answer in run(inquiry.everywhere("actors", limit=limit, **{"class": wanted})):
@@ -164,7 +170,7 @@ def actors(look: Look, wanted: str | None, limit: int) -> None:
             silent.append(where | {"reason": str(answer)})
         else:
             total += answer["total"]
-            nowhere = {"node": None, "address": None, "keeper": member["id"]}  # it keeps the row of one that waits
+            nowhere = {"node": None, "address": None, "keeper": member["id"]}  # for an actor that has no node yet
             listed += [actor | (nowhere if actor.get("waits_for") else where) for actor in answer["actors"]]
     listed = sorted(listed, key=lambda actor: (actor["class"], actor["actor"]))[:limit]
     if look.as_json:
@@ -202,7 +208,11 @@ def actors(look: Look, wanted: str | None, limit: int) -> None:
 @click.option("--bytes", "kind", flag_value="bytes", help="KEY is bytes, in hexadecimal.")
 @click.option("--uuid", "kind", flag_value="uuid", help="KEY is a UUID.")
 def locate(look: Look, wanted: str, key: str, kind: str | None) -> None:
-    """Say where the ring places the actor of CLASS with KEY now, and whether it is active there."""
+    """Show which node owns an actor.
+
+    Looks up the actor with the given CLASS and KEY on the hash ring, and shows whether it is active on that node. KEY
+    is a string unless --int, --bytes or --uuid is given.
+    """
     kind = kind or "str"
     try:
         KEY_KINDS[kind](key)

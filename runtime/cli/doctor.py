@@ -1,4 +1,4 @@
-"""`ringcast doctor`: says why nodes do not see each other, and what to do."""
+"""`ringcast doctor`: runs the connectivity checks and prints their findings."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBL
 @click.option("--interface", "only", metavar="ADDRESS", multiple=True, help="Try only this one. May be repeated.")
 @looking_around
 def doctor(look: Look, nodes: tuple[str, ...], seconds: float, only: tuple[str, ...]) -> None:
-    """Say why nodes do not see each other, and what to do about it.
+    """Diagnose why nodes cannot find or reach each other.
 
-    Tries multicast on every interface, listens for announcements, and examines each node that is
-    found or named, by TCP and by UDP. Exit code 1 if there is a problem.
+    Tests multicast on each network interface, listens for announcements, and checks every discovered or named node over
+    TCP and UDP. Suggests a fix for each problem. Exits with code 1 if there is a problem.
     """
     found = asyncio.run(findings(look.trust(), nodes, _on(only), as_found(), seconds=seconds, limit=look.timeout))
     if look.as_json:

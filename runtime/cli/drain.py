@@ -1,4 +1,4 @@
-"""`ringcast drain` and `ringcast dissolve`: what an operator tells a running node."""
+"""`ringcast drain` and `ringcast dissolve`: commands that change a running node's membership."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .options import Look, looking, print_json, run
 from .tables import say
 
 POLL = 0.1
-"""Seconds between two looks at whether a node has gone."""
+"""Seconds between checks whether the node has left."""
 
 
 @click.command()
@@ -27,9 +27,11 @@ POLL = 0.1
     help="Seconds to wait until the node has gone; 0 returns at once.",
 )
 def drain(look: Look, wanted: str, wait: float) -> None:
-    """Have a node hand its actors over and leave; NODE is its id, the beginning of it, or its address.
+    """Make a node hand over its actors and leave the cluster.
 
-    A process of `ringcast up` ends with its node. With --workers, its supervisor starts another one.
+    NODE is a node id, a unique prefix of an id, or an address.
+
+    A `ringcast up` process exits when its node has left. With --workers, the supervisor starts a replacement.
     """
 
     async def tell() -> Answer:
@@ -66,11 +68,13 @@ async def _gone(inquiry: Inquiry, member: Answer, wait: float) -> bool:
 @click.argument("wanted", metavar="NODE")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def dissolve(look: Look, wanted: str, yes: bool) -> None:
-    """Have a node give up on a quorum that is lost for good, and start over; the only unsafe command.
+    """Force a node to abandon a lost quorum (unsafe).
 
-    For a cluster that has lost so many members at once, silently, that no majority of its last view can
-    ever answer again. The node forgets that view and founds or joins another cluster of the same name. If
-    the missing members live after all, both sides act, until they meet.
+    Use this only when so many members were lost at once that a majority can never respond again. The node discards its
+    membership view, then forms or joins a new cluster with the same name. If the missing members are still running,
+    both sides serve calls until they reconnect (split brain).
+
+    NODE is a node id, a unique prefix of an id, or an address.
     """
     inquiry = look.inquiry()
     member = run(chosen(inquiry, wanted))
@@ -89,10 +93,10 @@ def dissolve(look: Look, wanted: str, yes: bool) -> None:
 
 
 async def chosen(inquiry: Inquiry, wanted: str) -> Answer:
-    """Return the one member that is meant.
+    """Return the member with the given address or id prefix.
 
     Raises:
-        NoAnswerError: If there is none, or several.
+        NoAnswerError: If no member matches, or several do.
     """
     members = await inquiry.members()
     fitting = [one for one in members.values() if one["address"] == wanted or one["id"].startswith(wanted)]

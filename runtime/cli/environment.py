@@ -1,7 +1,7 @@
-"""The environment of one command, read once, before any option is.
+"""Normalises the ``RINGCAST_*`` variables before a command's options are parsed.
 
-The command line's options take their defaults from variables, and nobody but `variable` is to say what those mean. So
-they are put into the environment as it reads them; what is empty is taken out, and the secret, too.
+Click reads option defaults directly from the environment, but must see the same values as `variable` returns. So those
+values are written back. Empty variables and ``RINGCAST_SECRET`` are removed.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ _FOUND = "ringcast.environment"
 
 
 def settle(context: click.Context) -> None:
-    """Put the variables into order; `as_found` knows how they were.
+    """Normalise the variables, and save the originals for `as_found`.
 
     Raises:
-        UsageError: If there is a secret to warn about, and ``RINGCAST_LOG`` is no level.
+        UsageError: If ``RINGCAST_SECRET`` is set and ``RINGCAST_LOG`` is not a log level.
     """
     context.meta[_FOUND] = dict(os.environ)
     if "RINGCAST_SECRET" in os.environ:
         try:
-            set_up_logs()  # the warning goes where logs go
+            set_up_logs()  # `take_secret` logs a warning
         except ConfigError as error:
             raise click.UsageError(str(error)) from None
         finally:
@@ -46,7 +46,7 @@ def settle(context: click.Context) -> None:
 
 
 def as_found() -> Mapping[str, str]:
-    """Return the environment as the command has found it, with the secret, if one stood there."""
+    """Return the environment as it was before normalisation, including ``RINGCAST_SECRET``."""
     context = click.get_current_context(silent=True)
     found = None if context is None else context.meta.get(_FOUND)
     return os.environ if found is None else cast("Mapping[str, str]", found)

@@ -1,7 +1,7 @@
-"""Why nodes do not see each other: what `ringcast doctor` finds, and what to do about each of it.
+"""Turns the results of `ringcast doctor`'s checks into findings with suggested fixes.
 
-A finding is a value: its level, what it is about, what was found, what to do. What is tried is in
-`interfaces`, `browse` and `examination`; what it means is said here, by functions of what was found.
+The network checks are in `network_interfaces`, `announcements` and `probes`. `findings` runs them, and the ``about_*``
+functions interpret the results.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ __all__ = ["Finding", "Level", "findings"]
 
 SKEW_WARNS = 1.0
 SKEW_FAILS = 3600.0
-"""Seconds by which clocks may differ: certificates are dated back by an hour, and not more."""
+"""Maximum clock skew in seconds: certificates are backdated by one hour."""
 
 KNOWN = frozenset(
     f"RINGCAST_{name}"
@@ -63,11 +63,11 @@ KNOWN = frozenset(
 _PATHS = frozenset(
     {"RINGCAST_SECRET_FILE", "RINGCAST_STORE", "RINGCAST_TLS_CA", "RINGCAST_TLS_CERT", "RINGCAST_TLS_KEY"}
 )
-"""Variables in which people put a secret itself, by mistake."""
+"""Variables that take a path or URL, but may be set to a secret by mistake."""
 
 
 class Level(enum.StrEnum):
-    """How bad a finding is."""
+    """The severity of a finding."""
 
     OK = "ok"
     WARNING = "warning"
@@ -76,13 +76,13 @@ class Level(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that was found.
+    """The result of one check.
 
     Attributes:
-        level: How bad it is.
-        about: What it is about, such as ``interface eth0 (10.0.0.5)``.
-        found: What was found.
-        todo: What to do about it; empty if nothing.
+        level: The severity.
+        about: The subject, such as ``interface eth0 (10.0.0.5)``.
+        found: The observation.
+        todo: The suggested fix; empty if none is needed.
     """
 
     level: Level
@@ -91,7 +91,7 @@ class Finding:
     todo: str = ""
 
     def shown(self) -> dict[str, str]:
-        """Return it for JSON."""
+        """Return the finding as a dict for JSON output."""
         return {name: str(value) for name, value in asdict(self).items()}
 
 
@@ -104,15 +104,15 @@ async def findings(
     seconds: float,
     limit: float,
 ) -> list[Finding]:
-    """Look at everything.
+    """Run all checks and return their findings.
 
     Args:
-        trust: Who looks, and whom it believes.
-        addresses: Nodes to examine, beside those that announce themselves and the members that these know.
-        on: The interfaces to try and to listen on.
-        environment: The variables that are set.
+        trust: The command's certificate and trusted CAs.
+        addresses: Nodes to examine, in addition to announced nodes and the members in their views.
+        on: The interfaces to test and listen on.
+        environment: The environment variables.
         seconds: How long to listen for announcements.
-        limit: Seconds for each step of an examination.
+        limit: Timeout in seconds for each step of examining a node.
     """
     found = [*about_environment(environment), about_secret(trust)]
     failed = await asyncio.gather(*(multicast_fails(interface.address) for interface in on))
@@ -142,7 +142,7 @@ async def _listen(usable: Sequence[str], seconds: float) -> list[Announced]:
     heard: dict[Announced, None] = {}
     if not usable:
         return []
-    with contextlib.suppress(TimeoutError, OSError):  # an interface went away: it was tried a moment ago
+    with contextlib.suppress(TimeoutError, OSError):  # OSError: an interface disappeared after its test
         async with announcements(usable) as found, asyncio.timeout(seconds):
             while True:
                 heard[await found.get()] = None
@@ -152,7 +152,7 @@ async def _listen(usable: Sequence[str], seconds: float) -> list[Announced]:
 async def _examine(
     trust: Trust, addresses: Sequence[str], limit: float
 ) -> dict[str, tuple[Examined | Unfit, Datagrams | str | None]]:
-    """Examine the addresses, and then those of all members that were heard of there."""
+    """Examine the addresses, then every other member that the examined nodes report."""
     seen: dict[str, tuple[Examined | Unfit, Datagrams | str | None]] = {}
     while new := [address for address in addresses if address not in seen]:
         each = await asyncio.gather(*(_examine_one(trust, address, limit) for address in new))
@@ -174,11 +174,11 @@ async def _examine_one(trust: Trust, address: str, limit: float) -> tuple[Examin
         return what, str(error) or type(error).__name__
 
 
-# ---- what it means ---------------------------------------------------------------------------------
+# ---- interpreting the results ----------------------------------------------------------------------
 
 
 def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
-    """Say which variables are set, for they are easily forgotten."""
+    """Report the ``RINGCAST_*`` variables that are set, because they are easily forgotten."""
     for name in sorted(name for name in environment if name.startswith("RINGCAST_")):
         about = f"variable {name}"
         if name not in KNOWN:
@@ -199,7 +199,7 @@ def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def about_secret(trust: Trust) -> Finding:
-    """Say which keys this side has."""
+    """Report this process's key ids and versions."""
     about = f"this side, cluster {trust.cluster!r}"
     keys = f"it signs with key {trust.signing} and accepts {', '.join(trust.accepted)}"
     this = f"ringcast {ringcast.__version__}, protocol {_numbers(PROTOCOL)}, Python {platform.python_version()}"
@@ -214,7 +214,7 @@ def about_secret(trust: Trust) -> Finding:
 
 
 def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[Interface]) -> Iterator[Finding]:
-    """Say on which interfaces multicast works (None is success), and whether any known one leads elsewhere."""
+    """Report each multicast test (None means success), and warn if the machine has only loopback interfaces."""
     for interface, reason in tried.items():
         about = f"interface {interface.name} ({interface.address})"
         if reason is None:
@@ -237,7 +237,7 @@ def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[In
 
 
 def about_announcements(announced: Collection[Announced], tags: Collection[str], can_hear: bool) -> Iterator[Finding]:
-    """Say who announces itself, and whether that is for us."""
+    """Report the announced nodes, and whether they share this secret and cluster name."""
     if not can_hear:
         return
     ours = sorted(one.address for one in announced if one.tag in tags)
@@ -268,7 +268,7 @@ def about_announcements(announced: Collection[Announced], tags: Collection[str],
 def about_node(
     trust: Trust, address: str, what: Examined | Unfit, datagrams: Datagrams | str | None
 ) -> Iterator[Finding]:
-    """Say what is wrong with one address, in the order in which it must be put right."""
+    """Report on one node, listing problems in the order in which they must be fixed."""
     about = f"node {address}"
     if isinstance(what, Unfit):
         yield Finding(Level.PROBLEM, about, what.found, what.todo)
@@ -375,7 +375,7 @@ def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding
 
 
 def about_views(told: Mapping[str, Answer]) -> Iterator[Finding]:
-    """Say whether those who answer agree on who is in the cluster."""
+    """Report whether the responding nodes agree on the membership."""
     views: dict[str, list[str]] = {}
     for status in {status["id"]: status for status in told.values()}.values():
         members = ", ".join(sorted(member["id"] for member in status["members"]))

@@ -1,8 +1,7 @@
-"""What the command line asks of a running cluster, from outside of it.
+"""Queries a running cluster over the control channel, without joining it.
 
-One node is enough to begin with: it is named, or found on this machine. It knows the members, and
-each of these is asked for itself, all at once, with a limit: a member that hangs is told apart from
-the others, and stops nobody.
+The member list comes from a node that the user names, or from nodes discovered on this machine. All members are then
+queried concurrently, each with its own timeout, so a hung member does not block the others.
 """
 
 from __future__ import annotations
@@ -30,23 +29,23 @@ Answer = dict[str, Any]
 
 
 class NoAnswerError(Exception):
-    """A node, or the whole cluster, has no answer; the text says why, and what to do."""
+    """A node or the cluster gave no usable answer. The message gives the cause and the fix."""
 
 
 async def ask(
     trust: Trust, address: str, limit: float, request: Mapping[str, Any], expected: str | None = None
 ) -> Answer:
-    """Ask one node.
+    """Send a request to one node and return its answer.
 
     Args:
-        trust: Who asks, and whom it believes.
+        trust: The command's certificate and trusted CAs.
         address: ``"host:port"``.
-        limit: Seconds for all of it.
-        request: See `control`.
-        expected: The id of the node that is to answer; None if any of the cluster may.
+        limit: Timeout in seconds for the whole exchange.
+        request: See `node.control`.
+        expected: The id of the node that must answer; None for any node of the cluster.
 
     Raises:
-        NoAnswerError: If it is not there, hangs, is something else, or refuses the request.
+        NoAnswerError: If the peer is unreachable, times out, is not a node, or refuses the request.
     """
     try:
         async with asyncio.timeout(limit):
@@ -69,13 +68,13 @@ async def ask(
 
 
 async def converse(trust: Trust, address: str, request: Mapping[str, Any], expected: str | None = None) -> Answer:
-    """Ask one node, without a limit of time; see `ask`.
+    """Send a request like `ask`, but without a timeout and without translating errors.
 
     Raises:
-        OSError: If it cannot be reached, or the handshake fails.
-        HandshakeRefused: If it is not of this cluster, or not the one that is expected.
-        EOFError: If it closes without an answer.
-        ValueError: If it answers what no node does.
+        OSError: If the node is unreachable, or the handshake fails.
+        HandshakeRefused: If the node belongs to another cluster, or is not the expected node.
+        EOFError: If the connection closes before the answer arrives.
+        ValueError: If the answer is malformed.
     """
     reader, writer = await dialled(*split_address(address), trust.dialling(CONTROL), preamble(CONTROL))
     try:
@@ -93,16 +92,16 @@ async def converse(trust: Trust, address: str, request: Mapping[str, Any], expec
 
 
 class Inquiry:
-    """One look at a cluster."""
+    """Sends control requests to the members of one cluster."""
 
     def __init__(self, trust: Trust, node: str | None, limit: float) -> None:
-        """Look as `trust`, beginning at `node` or at whoever is found; `limit` is seconds for each answer."""
+        """Start from `node`, or from discovered nodes if None. `limit` is the timeout per request in seconds."""
         self._trust = trust
         self._node = node
         self._limit = limit
 
     async def ask(self, address: str, what: str, **details: object) -> Answer:
-        """Ask one node; see `ask`."""
+        """Send a request to one node; see the `ask` function."""
         return await ask(self._trust, address, self._limit, {"what": what, **details})
 
     async def first(self) -> Answer:
@@ -114,10 +113,10 @@ class Inquiry:
         return (await self._entries())[0]
 
     async def members(self) -> dict[str, Answer]:
-        """Return what is known of every member, by id, of every view that is found.
+        """Return the member records of all discovered views, by node id.
 
         Raises:
-            NoAnswerError: If there is no node to ask.
+            NoAnswerError: If no node answers.
         """
         members: dict[str, Answer] = {}
         for status in await self._entries():
@@ -126,10 +125,10 @@ class Inquiry:
         return members
 
     async def everywhere(self, what: str, **details: object) -> list[tuple[Answer, Answer | NoAnswerError]]:
-        """Ask every member; return each with its answer, or why there is none.
+        """Send a request to every member; return each member with its answer or error.
 
         Raises:
-            NoAnswerError: If there is no node to ask.
+            NoAnswerError: If no node provides the member list.
         """
         members = await self.members()
         request = {"what": what, **details}
@@ -143,13 +142,13 @@ class Inquiry:
         return told
 
     async def locate(self, wanted: str, kind: str, key: str) -> Answer:
-        """Return where a key belongs, and whether it is active there.
+        """Return the owner of an actor, and whether the actor is active there.
 
-        The owner is asked for the latter. While a view spreads it may know of another owner: then
-        that one is asked.
+        Only the owner knows whether the actor is active. During a view change it may name another owner, which is then
+        queried in turn.
 
         Raises:
-            NoAnswerError: If there is no node to ask, or it does not know the class.
+            NoAnswerError: If no node answers, or the node does not know the class.
         """
         request = {"class": wanted, "kind": kind, "key": key}
         place = await self.ask((await self.first())["address"], "locate", **request)
@@ -161,7 +160,7 @@ class Inquiry:
         return place
 
     async def _entries(self) -> list[Answer]:
-        """Return the status of the named node, or of all that are found."""
+        """Return the status of the named node, or of all discovered nodes."""
         if self._node is None:
             return await self._found()
         try:

@@ -1,8 +1,7 @@
-"""This machine's network interfaces, and whether multicast DNS works on each: it is tried, not guessed.
+"""Lists this machine's network interfaces and tests multicast DNS on each.
 
-Trying is what zeroconf does: join the group 224.0.0.251 on the interface, and send a question for our
-service there. Whoever has joined hears it, the sender too; where it does not come back nothing that a
-node announces would be heard either.
+Like zeroconf, the test joins the group 224.0.0.251 and sends a query for the ringcast service. Every group member
+receives the query, including the sender. If the query does not loop back, announcements would not arrive either.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ __all__ = ["ECHO", "Interface", "interfaces", "multicast_fails"]
 GROUP = "224.0.0.251"
 PORT = 5353
 ECHO = 1.0
-"""Seconds for an own question to come back."""
+"""Seconds to wait for the test query to loop back."""
 _TRIES = 3
 _PTR, _IN = 12, 1
 
@@ -50,11 +49,11 @@ def interfaces() -> list[Interface]:
 
 
 async def multicast_fails(address: str, limit: float = ECHO) -> str | None:
-    """Return why multicast DNS does not work on the interface with this address, or None if it does.
+    """Return why multicast DNS fails on an interface, or None if it works.
 
     Args:
-        address: An IPv4 address.
-        limit: Seconds for the question to come back.
+        address: The interface's IPv4 address.
+        limit: Seconds to wait for the test query to loop back.
     """
     loop = asyncio.get_running_loop()
     question = _question(os.urandom(2))
@@ -77,7 +76,7 @@ async def multicast_fails(address: str, limit: float = ECHO) -> str | None:
 
 
 def _listener(address: str) -> socket.socket:
-    """Return a socket that hears the group on that interface only, beside others of this machine."""
+    """Return a socket that joins the group on one interface and shares the port with other processes."""
     listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     try:
         listener.setblocking(False)
@@ -107,6 +106,6 @@ def _sender(address: str) -> socket.socket:
 
 
 def _question(number: bytes) -> bytes:
-    """Return the DNS question who announces our service, with a number to know it by."""
+    """Build a DNS PTR query for the ringcast service, with `number` as its id."""
     name = b"".join(bytes([len(label)]) + label.encode() for label in SERVICE_TYPE.split("."))
     return number + struct.pack("!5H", 0, 1, 0, 0, 0) + name + struct.pack("!2H", _PTR, _IN)

@@ -1,4 +1,4 @@
-"""What every command that looks at a cluster is told: where to begin, whom to believe, how to answer."""
+"""Options and helpers shared by the commands that query a cluster."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ Option = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What the options of such a command say.
+    """The parsed options of a command that queries a cluster.
 
     Attributes:
-        node: The address of the node to ask; None to find one.
+        node: The address of the node to query; None to discover one.
         cluster: The cluster's name.
-        timeout: Seconds for each node to answer.
-        as_json: Whether the answer is to be JSON.
-        secret: The path of the secret, if one is named.
-        tls: The certificates of an authority of one's own, if there are; False for connections in clear.
+        timeout: Seconds to wait for each node's reply.
+        as_json: Whether to print JSON.
+        secret: The path of the secret file, if given.
+        tls: Certificates from an external CA, if given; False for plaintext connections.
     """
 
     node: str | None
@@ -45,10 +45,10 @@ class Look:
     tls: Certificates | bool | None
 
     def trust(self) -> Trust:
-        """Return what the command presents to nodes, and whom it believes: the same as a node would.
+        """Load the command's certificate and trusted CAs, in the same way as a node does.
 
         Raises:
-            UsageError: If the secret, or a certificate, cannot be used.
+            UsageError: If the secret or a certificate is unusable.
         """
         try:
             set_up_logs()
@@ -57,17 +57,17 @@ class Look:
             raise click.UsageError(str(error)) from None
 
     def inquiry(self) -> Inquiry:
-        """Return a look at the cluster."""
+        """Return an `Inquiry` for the selected cluster."""
         return Inquiry(self.trust(), self.node, self.timeout)
 
 
 def looking(command: Callable[Concatenate[Look, P], R]) -> Callable[..., R]:
-    """Give a command the options that say at which cluster to look, and where to begin."""
+    """Add ``--node`` and the other shared options to a command, which receives them as `Look`."""
     return NODE(looking_around(command))
 
 
 def looking_around(command: Callable[Concatenate[Look, P], R]) -> Callable[..., R]:
-    """Give a command the options that say at which cluster to look; where to begin it says itself."""
+    """Add the shared options except ``--node`` to a command, which receives them as `Look`."""
 
     @functools.wraps(command)
     def taking(
@@ -95,10 +95,10 @@ def looking_around(command: Callable[Concatenate[Look, P], R]) -> Callable[..., 
 
 
 def certificates(ca: str | None, cert: str | None, key: str | None) -> Certificates | None:
-    """Return what ``--tls-ca``, ``--tls-cert`` and ``--tls-key`` name: all of them, or none.
+    """Combine ``--tls-ca``, ``--tls-cert`` and ``--tls-key``; return None if none is given.
 
     Raises:
-        UsageError: If one is missing.
+        UsageError: If only some of the three are given.
     """
     if ca and cert and key:
         return Certificates(ca=ca, cert=cert, key=key)
@@ -108,10 +108,10 @@ def certificates(ca: str | None, cert: str | None, key: str | None) -> Certifica
 
 
 def run(inquiry: Coroutine[Any, Any, R]) -> R:
-    """Run a look to its end.
+    """Run a cluster query on a new event loop and return its result.
 
     Raises:
-        ClickException: If there is no answer.
+        ClickException: If the cluster does not answer.
     """
     try:
         return asyncio.run(inquiry)
@@ -127,7 +127,7 @@ def print_json(document: object) -> None:
 def checked_address(
     context: click.Context, option: click.Parameter, value: str | tuple[str, ...] | None
 ) -> str | tuple[str, ...] | None:
-    """Take the address of a node, or several."""
+    """Validate one or several ``HOST:PORT`` values (a click callback)."""
     try:
         for address in (value,) if isinstance(value, str) else value or ():
             split_address(address)

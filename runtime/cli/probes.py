@@ -1,8 +1,7 @@
-"""One address as it is seen from here: whether a node of this cluster is there, by TCP and by UDP.
+"""Tests whether a node of this cluster is reachable at an address, over TCP and UDP.
 
-Nothing is taken for granted: the port is dialled, then TLS and the question are tried; each way in which
-that can fail has its own cause, and its own remedy. By UDP each direction is tried for itself, by knocks
-(`knock`): a firewall often lets one pass.
+The TCP connection is tested before TLS and the status request, because each failure has its own cause and fix. UDP is
+tested in each direction with probe datagrams (`knock`), because firewalls often block only one direction.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from .inquiry import Answer, converse
 __all__ = ["Datagrams", "Examined", "Unfit", "examine", "try_datagrams"]
 
 KNOCKS = 3
-"""Datagrams at a time, for one may be lost."""
+"""Datagrams per round, because a single one may be lost."""
 ROUNDS = 3
 _PATIENCE = 0.3
 """Seconds for datagrams to arrive."""
@@ -40,7 +39,7 @@ _SILENT_OPEN = "the port is open, and nothing is said there: the node hangs, or 
 
 @dataclass(frozen=True, slots=True)
 class Unfit:
-    """Why nobody of this cluster answers at an address, and what to do about it."""
+    """The reason why no node of this cluster answers at an address, and the suggested fix."""
 
     found: str
     todo: str
@@ -48,7 +47,7 @@ class Unfit:
 
 @dataclass(frozen=True, slots=True)
 class Datagrams:
-    """Whether datagrams arrive at a node (`there`), and those that it sends arrive here (`back`)."""
+    """The result of the UDP test: whether datagrams arrive at the node (`there`) and from the node (`back`)."""
 
     there: bool
     back: bool
@@ -56,11 +55,11 @@ class Datagrams:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """What a node says of itself.
+    """The result of a successful status request.
 
     Attributes:
-        status: Its answer to ``status``.
-        skew: Seconds by which its clock is ahead of this machine's; the time on the way is halved.
+        status: The node's answer.
+        skew: Seconds by which the node's clock is ahead of the local one, corrected by half the round trip.
     """
 
     status: Answer
@@ -68,13 +67,13 @@ class Examined:
 
 
 async def examine(trust: Trust, address: str, limit: float, clock: Callable[[], float] = time.time) -> Examined | Unfit:
-    """Find out who is there.
+    """Request the status of the node at an address, or diagnose why the request fails.
 
     Args:
-        trust: Who asks, and whom it believes.
+        trust: The command's certificate and trusted CAs.
         address: ``"host:port"``.
-        limit: Seconds for each step.
-        clock: Tells seconds since 1970.
+        limit: Timeout in seconds for each step.
+        clock: Returns the Unix time in seconds.
     """
     unfit = await _unreachable(address, limit)
     if unfit is not None:
@@ -118,7 +117,7 @@ async def _unreachable(address: str, limit: float) -> Unfit | None:
 
 
 async def _refused(trust: Trust, address: str, limit: float, error: Exception) -> Unfit:
-    """Return what a conversation that failed means, once TCP is known to work."""
+    """Diagnose a failed status request, given that TCP works."""
     clocks = "set the clocks of both machines (NTP)"
     match error:
         case HandshakeRefused():
@@ -158,7 +157,7 @@ def _other_secret(trust: Trust) -> str:
 
 
 async def _said_of_itself(trust: Trust, address: str, limit: float) -> str:
-    """Return who the other end says it is, though nothing of that is verified; for people to compare."""
+    """Describe the identity in the peer's certificate. The identity is not verified and is for display only."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -179,18 +178,18 @@ def _signed(who: Identity) -> str:
 
 
 async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float) -> Datagrams:
-    """Knock at a node, and have it knock back.
+    """Test UDP by sending probe datagrams to a node and asking it to send some back.
 
     Args:
-        trust: Has the keys of datagrams.
-        address: Where the node was reached.
-        status: What it has answered.
-        limit: Seconds for each question over TCP.
+        trust: Provides the gossip keys.
+        address: The address at which the node was reached.
+        status: The node's answer to ``status``.
+        limit: Timeout in seconds for each request over TCP.
 
     Raises:
-        OSError: If there is no socket to send from, or the node is gone meanwhile.
-        ValueError: If it has no record of itself, or does not know the question.
-        TimeoutError: If it does not answer any more.
+        OSError: If the socket cannot be opened, or the node has gone.
+        ValueError: If the node is missing from its own view, or refuses the request.
+        TimeoutError: If the node stops answering.
     """
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
@@ -208,7 +207,7 @@ async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float
         try:
             for _ in range(ROUNDS):
                 for _ in range(KNOCKS):
-                    with contextlib.suppress(OSError):  # what is refused here does not arrive there
+                    with contextlib.suppress(OSError):  # a failed send counts as a lost datagram
                         sock.sendto(seal.seal(knock(token), status["id"], me["incarnation"]), where)
                 await asyncio.sleep(_PATIENCE / ROUNDS)
                 async with asyncio.timeout(limit):
@@ -227,10 +226,10 @@ async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float
 
 
 async def _heard(sock: socket.socket, seal: Seal, token: bytes) -> None:
-    """Return when the node's knock has come."""
+    """Wait for the node's probe datagram."""
     loop = asyncio.get_running_loop()
     while True:
-        with contextlib.suppress(OSError):  # what the network says of an earlier datagram
+        with contextlib.suppress(OSError):  # an ICMP error for an earlier datagram
             opened = seal.open(await loop.sock_recv(sock, 2048), *knocker(token))
             if isinstance(opened, bytes) and token_in(opened) == token:
                 return

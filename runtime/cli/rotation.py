@@ -1,13 +1,14 @@
-"""How the key of a cluster's secret is changed without a pause: three steps, each everywhere before the next.
+"""The three steps that rotate the cluster's key without downtime.
 
-    add       a new key, which everybody accepts from then on
-    promote   the new key signs and seals
-    drop      the old key is worth nothing any more
+    add       all nodes accept a new key
+    promote   the new key signs certificates and encrypts datagrams
+    drop      the old key is no longer accepted
 
-Where the secret stands is told by its file alone: with one key, the next step is to add; if the
-newest key is not the first, to promote it; else to drop the others. So whoever has the file can go
-on, whoever began. A step is refused until each live node has what the one before has changed: it
-could not talk with the rest otherwise. Who does not answer counts as one that has not.
+The secret file alone determines the next step, so any operator with the file can continue a rotation. With one key, the
+next step is add. If the newest key is not first, it is promote. Otherwise it is drop.
+
+A step is refused until every live node has applied the previous one, because a lagging node would be cut off. A node
+that does not answer counts as lagging.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ __all__ = ["Behind", "Step", "behind", "changed", "newest", "next_step", "replac
 
 
 class Step(enum.Enum):
-    """What can be done next."""
+    """A step of a key rotation."""
 
     ADD = "add"
     PROMOTE = "promote"
@@ -39,7 +40,7 @@ class Step(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """A live node that does not have what the file has."""
+    """A live node that has not loaded the current secret file."""
 
     node: str
     address: str
@@ -47,12 +48,12 @@ class Behind:
 
 
 def newest(secret: Secret) -> Key:
-    """Return the key that was made last."""
+    """Return the most recently created key."""
     return max(secret.keys, key=lambda key: key.made)
 
 
 def next_step(secret: Secret) -> Step:
-    """Return what is to be done next."""
+    """Return the next rotation step for a secret."""
     if len(secret.keys) == 1:
         return Step.ADD
     return Step.DROP if secret.signing == newest(secret) else Step.PROMOTE
@@ -62,7 +63,7 @@ def changed(secret: Secret, now: float) -> Secret:
     """Return the secret after the next step; `now` is in seconds since 1970."""
     match next_step(secret):
         case Step.ADD:
-            # Whatever the clock says: the order of the keys is told by when they were made.
+            # Keys are ordered by creation time, so the new key must be later even if the clock is wrong.
             return Secret((*secret.keys, new_key(max(now, secret.signing.made + 1))))
         case Step.PROMOTE:
             first = newest(secret)
@@ -72,11 +73,11 @@ def changed(secret: Secret, now: float) -> Secret:
 
 
 def behind(secret: Secret, told: Iterable[tuple[Mapping[str, Any], Answer | NoAnswerError]]) -> list[Behind]:
-    """Return who has not caught up with what the last step has written.
+    """Return the nodes that have not applied the last step.
 
     Args:
-        secret: As the file has it.
-        told: Of each member its answer to ``status``.
+        secret: The current content of the secret file.
+        told: Each member with its answer to ``status``.
     """
     found: list[Behind] = []
     for member, answer in told:
@@ -103,13 +104,13 @@ def _reason(secret: Secret, answer: Answer | NoAnswerError) -> str | None:
 
 
 def replace_secret(path: Path, old: Secret, new: Secret) -> None:
-    """Replace the secret in a file by another, if it is still the old one.
+    """Write `new` to the secret file, provided that the file still holds `old`.
 
     Raises:
-        ConfigError: If somebody else has changed it since, or it cannot be written.
+        ConfigError: If the file was changed concurrently, or cannot be written.
     """
     with path.open("rb") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)  # whoever waits here finds the file replaced, and is refused
+        fcntl.flock(file, fcntl.LOCK_EX)  # a second writer waits here, then fails the check below
         if not os.path.samestat(os.fstat(file.fileno()), path.stat()) or Secret.read(path) != old:
             raise ConfigError(f"{path} was changed meanwhile; look at it with `ringcast secret show {path}`")
         write_private(path, new.render())

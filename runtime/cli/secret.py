@@ -1,6 +1,6 @@
-"""`ringcast secret`: makes the cluster's secret, shows and changes it, and issues credentials.
+"""`ringcast secret`: creates, shows and rotates the cluster secret, and issues credentials.
 
-Keys are never shown: on the screen a key is its id, eight hex digits that tell nothing about it.
+Only `secret new` without a file prints a key. All other output uses key ids, which reveal nothing about the keys.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from .rotation import Behind, Step, behind, changed, newest, next_step, replace_
 from .tables import say, show
 
 POLL = 0.5
-"""Seconds between two questions whether all nodes have caught up."""
+"""Seconds between checks whether all nodes have applied a rotation step."""
 
 DAY = 24 * 3600.0
 _UNITS = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": DAY}
@@ -43,7 +43,7 @@ _TTL_MAX = 3650 * DAY
 
 
 def _duration(context: click.Context, option: click.Parameter, value: str) -> float:
-    """Return seconds of a time such as 30m, 24h or 7d."""
+    """Parse a duration such as 30m, 24h or 7d into seconds."""
     match = re.fullmatch(r"(\d{1,9})([smhd])", value)
     seconds = float(match[1]) * _UNITS[match[2]] if match else 0.0
     if not 0 < seconds <= _TTL_MAX:
@@ -53,7 +53,7 @@ def _duration(context: click.Context, option: click.Parameter, value: str) -> fl
 
 @contextmanager
 def _refusing() -> Iterator[None]:
-    """Say what is wrong with a file, with exit code 1."""
+    """Turn file and configuration errors into a message and exit code 1."""
     try:
         yield
     except (ConfigError, OSError) as error:
@@ -61,14 +61,14 @@ def _refusing() -> Iterator[None]:
 
 
 def _file(given: str | None) -> Path:
-    """Return the file that is meant: the given one, or the one that a node would read.
+    """Return the given path, or by default the secret file that a node would read.
 
-    Links are followed, for the file itself is what is replaced.
+    Symbolic links are resolved so that a rotation replaces the target, not the link.
     """
     named = given or variable("RINGCAST_SECRET_FILE")
     if named:
         path = path_of(named)
-        return path if holds_secret(str(path)) else path.resolve()  # who reads it says what is wrong
+        return path if holds_secret(str(path)) else path.resolve()  # `read_private` rejects a secret given as a path
     if variable("RINGCAST_SECRET", as_found()) is not None:
         raise ConfigError("the secret stands in RINGCAST_SECRET and not in a file: name the FILE")
     return (user_data() / "secret").resolve()
@@ -76,13 +76,16 @@ def _file(given: str | None) -> Path:
 
 @click.group()
 def secret() -> None:
-    """Make, show and change the cluster's secret; issue credentials."""
+    """Manage the cluster secret and issue credentials."""
 
 
 @secret.command()
 @click.argument("file", required=False)
 def new(file: str | None) -> None:
-    """Make a secret, into FILE, which must not be there yet, or print it."""
+    """Create a cluster secret.
+
+    Writes the secret to FILE, which must not exist yet. Without FILE, prints the secret.
+    """
     key = new_key(time.time())
     if file is None:
         click.echo(key.line())
@@ -98,9 +101,10 @@ def new(file: str | None) -> None:
 @click.argument("file", required=False)
 @AS_JSON
 def show_(file: str | None, as_json: bool) -> None:
-    """Say which keys a secret has, or what a credential allows; the keys themselves are not shown.
+    """Show a secret's key ids or a credential's permissions.
 
-    Without FILE it is the one that a node would read.
+    The keys themselves are never printed. FILE defaults to the file that a node would read: RINGCAST_SECRET_FILE, or
+    the current user's local secret.
     """
     with _refusing():
         path = _file(file)
@@ -162,7 +166,10 @@ def _age(made: int) -> str:
 def issue_(
     role: Role, name: str, allow: tuple[str, ...], ttl: float, cluster: str, secret: str | None, out: str
 ) -> None:
-    """Issue a credential, for a client or a limited node, which are not to have the secret itself."""
+    """Issue a credential for a client or a limited node.
+
+    A credential lets its holder connect to the cluster without having the cluster secret.
+    """
     with _refusing():
         source, target = _file(secret), Path(out).expanduser()
         data = read_private(source, "the cluster secret")
@@ -184,7 +191,7 @@ def issue_(
 
 
 def _renewed(target: Path, role: Role, name: str, cluster: str) -> Credential | None:
-    """Return the credential that is there, whose key is kept; None if there is no file."""
+    """Return the existing credential that is being renewed, or None if the file does not exist."""
     if not target.exists():
         return None
     old = Credential.read(target)
@@ -206,10 +213,12 @@ def _renewed(target: Path, role: Role, name: str, cluster: str) -> Credential | 
 )
 @looking
 def rotate(look: Look, file: str | None, walk: bool, wait: float) -> None:
-    """Change the key without a pause: add a new one, promote it, drop the old one; one step each call.
+    """Replace the cluster's key without downtime.
 
-    Each step is for all machines: copy the file there before the next. A step is refused until every
-    live node has caught up with the one before; a node that does not answer has not.
+    Each run applies the next of three steps to the secret FILE: add a new key, promote it to signing key, drop the old
+    key. Copy the file to all machines after each step.
+
+    Promote and drop are refused until every live node responds and has applied the previous step.
     """
     set_up_logs()
     with _refusing():
@@ -228,7 +237,7 @@ def rotate(look: Look, file: str | None, walk: bool, wait: float) -> None:
 
 
 class _Rotation:
-    """One call of ``rotate``: a file, and where its cluster is."""
+    """One run of ``rotate``: the secret file, and the options for reaching its cluster."""
 
     def __init__(self, look: Look, path: Path) -> None:
         self.look = look
@@ -239,7 +248,7 @@ class _Rotation:
         self.secret = Secret.parse(data, f"the secret {path}")
 
     def step(self) -> Step:
-        """Do the next step, and say what it was."""
+        """Apply the next step and print the result."""
         step, old = next_step(self.secret), self.secret
         replace_secret(self.path, old, changed(old, time.time()))
         self.secret = Secret.read(self.path)
@@ -265,7 +274,7 @@ class _Rotation:
         return step
 
     def refuse(self, lagging: Sequence[Behind]) -> None:
-        """Say who has not caught up, and end."""
+        """Print the lagging nodes and exit with code 1."""
         if self.look.as_json:
             waits = [{"node": who.node, "address": who.address, "reason": who.reason} for who in lagging]
             print_json({"file": str(self.path), "refused": next_step(self.secret).value, "waiting_for": waits})
@@ -280,7 +289,7 @@ class _Rotation:
         sys.exit(1)
 
     async def caught_up(self, limit: float) -> None:
-        """Return when every live node has what the file has; end with exit code 1 if some never do."""
+        """Wait until every live node has loaded the file; exit with code 1 after `limit` seconds."""
         until = time.monotonic() + limit
         while lagging := await self.behind():
             if time.monotonic() > until:
@@ -288,10 +297,10 @@ class _Rotation:
             await asyncio.sleep(POLL)
 
     async def behind(self) -> list[Behind]:
-        """Return who has not caught up with the file.
+        """Return the nodes that have not loaded the current file.
 
-        The nodes are asked under the key that signs, and who does not answer to it once more under each
-        other one: a node that has not read the file yet may know only that.
+        Authenticates with the signing key first. If a node does not answer, retries with the other keys, because a
+        lagging node may accept only one of those.
         """
         told: dict[str, tuple[Answer, Answer | NoAnswerError]] = {}
         reason: NoAnswerError | None = None

@@ -1,6 +1,6 @@
-"""Listings for people: tables on a terminal, the same in full width where the output goes elsewhere.
+"""Human-readable output: lines and tables. Tables are wrapped only on a terminal.
 
-What nodes say of themselves is shown as text: it holds no markup, and is quoted (`printable`).
+Text from nodes is escaped (`logs.printable`) and never interpreted as markup.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from rich.text import Text
 from ..logs.printable import on_lines, on_one_line
 
 _UNBOUNDED = 1000
-"""Columns where no terminal sets a bound: cells are never cut."""
+"""Output width when stdout is not a terminal, large enough that cells are not wrapped."""
 
 
 def show(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table; a bool cell reads yes or no, None is blank, and numbers stand to the right."""
+    """Print a table. Booleans appear as yes or no, None is blank, and integer columns are right-aligned."""
     cells = [list(row) for row in rows]
     table = Table(box=None, pad_edge=False)
     for number, name in enumerate(columns):
@@ -30,7 +30,7 @@ def show(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def say(line: str, *, bad: bool = False) -> None:
-    """Print one line; a bad one is red on a terminal."""
+    """Print a line, in red on a terminal if `bad` is set."""
     _console().print(Text(on_lines(line), style="red" if bad else ""), soft_wrap=True)
 
 

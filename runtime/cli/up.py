@@ -1,8 +1,8 @@
-"""`ringcast up`: a process that is a node, until it is told to stop.
+"""`ringcast up`: runs a node until it is stopped.
 
-SIGTERM and SIGINT leave gracefully; a second one ends at once, by the signal's own way. With
-``--workers`` the process becomes a supervisor instead, see `workers`; each worker is this same
-command again, in a fresh interpreter, with a lifeline in the place of its standard input.
+The first SIGTERM or SIGINT makes the node leave gracefully. A second signal kills the process. With ``--workers`` the
+process becomes a supervisor (see `workers`). Each worker runs this command in a new interpreter, with a socket to the
+supervisor, the *lifeline*, as its standard input.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 @dataclass(frozen=True, slots=True)
 class Up:
-    """What `ringcast up` was asked for."""
+    """The parsed arguments of `ringcast up`."""
 
     modules: tuple[str, ...]
     cluster: str | None
@@ -58,10 +58,10 @@ class Up:
     as_json: bool
 
     def node(self) -> Node:
-        """Return the node.
+        """Create the node. Options that were not given default to the environment.
 
         Raises:
-            ConfigError: If an option is wrong; those not given are the environment's.
+            ConfigError: If an option is invalid.
         """
         pairs = [label.partition("=") for label in self.labels]
         return Node(
@@ -84,7 +84,7 @@ class Up:
         return sources if sources or self.alone else None
 
     def arguments(self) -> list[str]:
-        """Return the arguments of `ringcast up` that ask for the same again."""
+        """Return command-line arguments that reproduce these options."""
         given = {
             "--cluster": self.cluster,
             "--listen": self.listen,
@@ -164,10 +164,12 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
 @click.option("--json", "as_json", is_flag=True, help="Say it as one JSON object a line.")
 @click.option("--lifeline", is_flag=True, hidden=True, help="Standard input is the supervisor's.")
 def up(workers: int | None, lifeline: bool, **options: object) -> None:
-    """Run a node that hosts the actors of each MODULE, until SIGTERM or SIGINT.
+    """Run a node that hosts the actors of each MODULE.
 
-    Modules are looked up in the current directory first. Nodes of a cluster find each other by
-    zeroconf, unless --seed, --dns or --alone says otherwise.
+    MODULE is a Python module name, such as shop.carts, and is looked up in the current directory first. Nodes discover
+    each other by zeroconf (multicast DNS) unless --seed, --dns or --alone is given.
+
+    On SIGTERM or Ctrl-C the node leaves the cluster gracefully. A second signal stops it immediately.
     """
     wanted = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
     if wanted.alone and (wanted.seeds or wanted.dns):
@@ -208,7 +210,7 @@ def _reason(name: str, error: Exception) -> str:
     if isinstance(error, ModuleNotFoundError) and error.name and f"{name}.".startswith(f"{error.name}."):
         hint = f"; give the module's name, {name.removesuffix('.py')}" if name.endswith(".py") else ""
         return f"there is no {error.name!r} in {os.getcwd()} or on Python's path{hint}"
-    # Where in the user's code it happened: the last frame that is not the import machinery's.
+    # Point to the user's code: the last frame outside importlib.
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "importlib" not in frame.filename]
     where = f" ({frames[-1].filename}, line {frames[-1].lineno})" if len(frames) > 1 else ""
     return f"{type(error).__name__}: {error}{where}"
@@ -222,18 +224,21 @@ def _supervise(wanted: Up, count: int) -> int:
                 f"--listen {wanted.listen} names {len(ports)} port(s) for {count} workers: "
                 "each needs its own; give HOST:0 or HOST:FIRST-LAST"
             )
-    wanted.node()  # what is wrong with the options is said once, here
-    # -P: the current directory comes onto the path after ringcast itself was found.
+    wanted.node()  # report invalid options once, rather than in each worker
+    # -P keeps the current directory off sys.path until ringcast itself is imported.
     command = [sys.executable, "-P", "-m", "ringcast", "up", "--lifeline", *wanted.arguments()]
     secret = take_secret()
     with contextlib.nullcontext() if secret is None or wanted.secret is not None else handed(secret) as path:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}
-        together = {"RINGCAST_GROUP": uuid.uuid4().hex}  # also with --alone they may use one store
+        together = {"RINGCAST_GROUP": uuid.uuid4().hex}  # lets the workers share a store even with --alone
         return asyncio.run(Workers(command, count, together | dict(os.environ) | given).run())
 
 
 async def serve(node: Node, wanted: Up, lifeline: socket.socket | None) -> bool:
-    """Run the node until a signal, the end of the lifeline, or its own end; return whether it was told."""
+    """Run the node until a signal arrives, the lifeline closes or the node stops.
+
+    Return whether the stop was requested.
+    """
     told = asyncio.Event()
     on_stop(told.set)
     if lifeline is not None:
@@ -252,7 +257,7 @@ async def serve(node: Node, wanted: Up, lifeline: socket.socket | None) -> bool:
         ending = asyncio.create_task(_end_of(node))
         _say_ready(node, wanted)
         if lifeline is not None:
-            with contextlib.suppress(OSError):  # the supervisor has gone: its end says so, too
+            with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
                 lifeline.send(READY)
         await asyncio.wait({ending, telling}, return_when=asyncio.FIRST_COMPLETED)
         await node.leave()
@@ -281,7 +286,7 @@ def on_stop(stop: Callable[[], None]) -> None:
 
 
 def on_end(lifeline: socket.socket, stop: Callable[[], None]) -> None:
-    """Call `stop` when the other end of the lifeline has closed: nothing ever comes over it."""
+    """Call `stop` when the supervisor closes the lifeline. The supervisor never writes, so readable means closed."""
     loop = asyncio.get_running_loop()
 
     def gone() -> None:
@@ -312,15 +317,15 @@ def _say_ready(node: Node, wanted: Up) -> None:
         count = len(node.members)
         who = f"{count} members" if count > 1 else "alone so far"
         text = f"ringcast {ringcast.__version__}: node {node.id} of cluster {cluster} on {node.address}, {who}"
-    with contextlib.suppress(BrokenPipeError):  # nobody reads: the node runs all the same
-        sys.stdout.write(f"{text}\n")  # in one piece: the workers share the output
+    with contextlib.suppress(BrokenPipeError):  # a closed stdout must not stop the node
+        sys.stdout.write(f"{text}\n")  # a single write, because the workers share stdout
         sys.stdout.flush()
 
 
 def _take_lifeline() -> socket.socket:
-    """Return the socket that is standard input, which is nothing from now on.
+    """Take the lifeline socket from standard input, and redirect standard input to the null device.
 
-    Processes that the user's code starts must not inherit it: they would hold it open.
+    Otherwise subprocesses of the user's code would inherit the socket and hold it open.
     """
     lifeline = socket.socket(fileno=os.dup(0))
     lifeline.setblocking(False)

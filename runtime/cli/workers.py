@@ -1,14 +1,13 @@
-"""`ringcast up --workers N`: N processes, each a node, and one more that keeps them.
+"""The supervisor of `ringcast up --workers N`: keeps N node processes running.
 
-Each worker holds one end of a socket, its *lifeline*, and the supervisor the other. The worker
-says on it that it is ready; the supervisor's end closes when the supervisor is gone, however it
-went, and then the worker leaves. So no worker outlives its supervisor, even one that was killed.
+A socket pair, the *lifeline*, connects each worker to the supervisor. The worker reports readiness on it, and leaves
+the cluster when it closes. So no worker outlives its supervisor, even if the supervisor is killed.
 
-A worker that ends, in whatever way, is started again, later and later while it fails. Workers
-that end one after another before any was ready cannot start at all: then everything stops.
+A worker that exits for any reason is restarted with exponential backoff. If `ATTEMPTS` workers in a row exit before
+they are ready, the supervisor stops all workers.
 
-Workers are in process groups of their own: Ctrl-C at a terminal reaches the supervisor alone,
-which tells each worker once. Only processes that were started here are ever ended.
+Each worker has its own process group, so Ctrl-C reaches only the supervisor, which signals each worker once. The
+supervisor signals only its own children.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from ringcast.logger import get_logger
 
 READY = b"R"
 ATTEMPTS = 3
-"""Workers in a row that end before they are ready, until the supervisor gives up."""
+"""Consecutive failed worker starts after which the supervisor gives up."""
 FIRST_DELAY = 0.2
 LAST_DELAY = 30.0
-"""Seconds before a worker is started again: doubles with each end in a row."""
+"""Maximum restart delay in seconds. The delay starts at `FIRST_DELAY` and doubles with each exit."""
 STEADY = 30.0
-"""Seconds after which a worker that was ready has shown that it runs."""
+"""Seconds that a ready worker must have run for its restart delay to be reset."""
 
 
 class Workers:
@@ -54,7 +53,7 @@ class Workers:
         return 1 if self._gave_up else 0
 
     def _stop(self) -> None:
-        """Tell every worker to leave; the second time it ends them at once, as a second signal does."""
+        """Send SIGTERM to every worker. The first call makes them leave gracefully; a second call kills them."""
         self._stopping.set()
         for process in self._processes:
             _tell(process)
@@ -82,7 +81,7 @@ class Workers:
             delay = min(2 * delay, LAST_DELAY)
 
     async def _run_one(self) -> tuple[int, bool, int]:
-        """Run one worker to its end; return its exit code, whether it ever was ready, and its pid."""
+        """Run one worker until it exits; return its exit code, whether it became ready, and its pid."""
         lifeline, its_end = socket.socketpair()
         with lifeline:
             lifeline.setblocking(False)
@@ -91,7 +90,7 @@ class Workers:
                     *self._command, stdin=its_end.fileno(), process_group=0, env=self._environment
                 )
             self._processes.add(process)
-            if self._stopping.is_set():  # told while it was being made
+            if self._stopping.is_set():  # a stop was requested while the process was starting
                 _tell(process)
             ready = asyncio.create_task(_said(lifeline))
             ready.add_done_callback(self._ready)
@@ -112,7 +111,7 @@ def _tell(process: asyncio.subprocess.Process) -> None:
 
 
 async def _said(lifeline: socket.socket) -> bool:
-    """Return whether the worker says that it is ready, before its end of the lifeline closes."""
+    """Return whether the worker reports readiness before it closes the lifeline."""
     with contextlib.suppress(OSError):
         return await asyncio.get_running_loop().sock_recv(lifeline, 1) == READY
     return False

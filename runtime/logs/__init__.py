@@ -1,1 +1,1 @@
-"""Log output: its set-up, and the escaping of text that comes from others."""
+"""Log configuration, and the escaping of untrusted text in logs and terminal output."""

@@ -1,9 +1,8 @@
-"""Text of others, as it may stand in a log or on a terminal.
+"""Escapes untrusted text for logs and terminals.
 
-A client chooses keys, a peer its labels, and both what errors say. Printed as they come, such texts could end a line
-and forge the next one, or hold commands that a terminal obeys. So whatever is no printable character is shown as
-its escape, as `repr` has it; and where a text may have several lines, the later ones begin with a mark that no line of
-our own has.
+Clients and peers control keys, labels and error messages. Printed raw, such text could forge a log line or contain
+terminal control sequences. Unprintable characters are therefore escaped as by `repr`. In multi-line text, continuation
+lines start with `MARK`, which no line written by ringcast does.
 """
 
 from __future__ import annotations
@@ -11,26 +10,26 @@ from __future__ import annotations
 import json
 
 HARMLESS = frozenset("\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{IDEOGRAPHIC SPACE}\u200c\u200d")
-"""Spaces and joiners that texts of many languages hold, and emoji; Python does not call them printable."""
+"""Spaces and joiners that are common in many languages and in emoji, but fail `str.isprintable`."""
 
 MARK = "  | "
-"""Begins each line of a text after its first."""
+"""The prefix of continuation lines."""
 
 
 def on_one_line(text: str) -> str:
-    """Return the text with escapes for line breaks, and for what a terminal would act on."""
+    """Escape line breaks and other unprintable characters."""
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() or one in HARMLESS else repr(one)[1:-1] for one in text)
 
 
 def on_lines(text: str) -> str:
-    """Return the text with its own lines, each marked after the first."""
+    """Escape each line of the text, and prefix continuation lines with `MARK`."""
     return f"\n{MARK}".join(map(on_one_line, text.split("\n")))
 
 
 def as_json(document: object) -> str:
-    """Return a JSON document on one line; what is not printable in it is escaped, as JSON allows."""
+    """Serialise a document as one line of JSON, with unprintable characters escaped."""
     text = json.dumps(document, ensure_ascii=False, default=str)
     if text.isprintable():
         return text

@@ -1,7 +1,7 @@
-"""How an event of the log is quoted: processors of structlog, for people and for machines.
+"""Structlog processors that escape log events for console and JSON output.
 
-Much of what is logged was chosen by others: keys, names, reasons, and what exceptions say. All of it is quoted
-(`printable`), so that each event stays one event, and no terminal is steered.
+Keys, names, reasons and exception messages are untrusted. Escaping them (`printable`) prevents forged events and
+terminal control sequences.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["print_traceback", "quoted_for_machines", "quoted_for_people"]
 
 _DEEPEST = 20
-"""Lists and dicts inside one another that stay what they are in JSON; deeper ones are text."""
+"""Maximum nesting depth of lists and dicts in JSON output; deeper values become strings."""
 
 _SCALARS = (bool, int, float, type(None))
 
@@ -26,11 +26,11 @@ _QUOTES: dict[str, Callable[[str], str]] = {
     "exception": on_lines,
     "stack": lambda text: "\n".join(map(on_one_line, text.split("\n"))),
 }
-"""What has several lines: a traceback that was printed before, and places in code, which nobody else has chosen."""
+"""Escape functions for multi-line fields: a formatted traceback, and a stack, which holds only code locations."""
 
 
 class _Shown:
-    """Stands for a value as it is to be printed."""
+    """Wraps escaped text so that `repr` returns it unchanged."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -40,7 +40,7 @@ class _Shown:
 
 
 def quoted_for_people(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
-    """Quote what an event says, but for its exception: that is printed last."""
+    """Escape an event for the console, except ``exc_info``, which `print_traceback` handles."""
     shown = dict[str, Any]()
     for name, value in event.items():
         if name in _QUOTES or name == "event":
@@ -54,7 +54,7 @@ def quoted_for_people(logger: object, method: str, event: structlog.typing.Event
 
 
 def quoted_for_machines(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
-    """Quote what an event says, its exception's texts, too: whoever reads the JSON may print them."""
+    """Escape an event for JSON output, including exception text, because log viewers may print the values raw."""
     return {on_one_line(str(name)): _quoted(value, _QUOTES.get(name, on_one_line)) for name, value in event.items()}
 
 
@@ -70,7 +70,7 @@ def _quoted(value: Any, quote: Callable[[str], str], depth: int = 0) -> Any:
 
 
 def print_traceback(out: TextIO, raised: Any) -> None:
-    """Print a traceback in which what exceptions say is quoted, and their notes."""
+    """Print a traceback with its exception messages and notes escaped."""
     kind, error, frames = raised
     printed = traceback.TracebackException(kind, error, frames, compact=True)
     rest = [printed]
@@ -82,7 +82,7 @@ def print_traceback(out: TextIO, raised: Any) -> None:
 
 
 def _quote_texts(one: Any) -> None:
-    """Quote what an exception says; `TracebackException` has no way to be told how."""
+    """Escape the text of a `TracebackException` in place; the class has no hook for this."""
     one._str = on_lines(one._str)
     notes: Any = one.__notes__
     if notes is not None:

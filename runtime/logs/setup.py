@@ -1,8 +1,7 @@
-"""Logs: structlog events, for people in a terminal and as JSON elsewhere.
+"""The default structlog configuration: console format on a terminal, JSON otherwise.
 
-An application that has configured structlog keeps its own way; otherwise the first node sets one
-up, on stderr, at the level of ``RINGCAST_LOG`` (debug, info, warning, error; default info). In both forms all
-that others have chosen is quoted (`quoting`).
+An application's own structlog configuration is left unchanged. Without one, logs go to stderr at the level of
+``RINGCAST_LOG`` (debug, info, warning, error; default info). Both formats escape untrusted text (`quoting`).
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ if TYPE_CHECKING:
 
 
 def set_up_logs() -> None:
-    """Configure structlog, when it is loaded, unless the application has done so by then.
+    """Arrange for structlog to be configured on first use, unless the application configures it earlier.
 
     Raises:
-        ConfigError: If ``RINGCAST_LOG`` is no level.
+        ConfigError: If ``RINGCAST_LOG`` is not a log level.
     """
     if "structlog" in sys.modules and sys.modules["structlog"].is_configured():
         return
@@ -37,7 +36,7 @@ def set_up_logs() -> None:
 
 
 def _configure(level: int) -> None:
-    import structlog  # not at the top: see ringcast.logger
+    import structlog  # deferred: see ringcast.logger
 
     if structlog.is_configured():
         return
@@ -60,7 +59,7 @@ def _for_people() -> list[structlog.typing.Processor]:
 
     from .quoting import print_traceback, quoted_for_people
 
-    # Rich's tracebacks would hold up all actors for 10 ms and more.
+    # Rich's tracebacks would block the event loop for 10 ms or more.
     return [quoted_for_people, ConsoleRenderer(exception_formatter=print_traceback)]
 
 
@@ -70,7 +69,7 @@ def _for_machines() -> list[structlog.typing.Processor]:
 
     from .quoting import quoted_for_machines
 
-    tracebacks = ExceptionDictTransformer(show_locals=False)  # they hold what users send
+    tracebacks = ExceptionDictTransformer(show_locals=False)  # locals may hold user data
     return [ExceptionRenderer(tracebacks), quoted_for_machines, JSONRenderer(default=str)]
 
 

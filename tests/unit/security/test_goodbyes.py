@@ -1,6 +1,6 @@
-"""How a TLS connection ends: by a goodbye, by one that is followed by more, and by none.
+"""TLS shutdown: with ``close_notify`` (the "goodbye"), with data after it, and without it.
 
-The other end is played by hand, record by record, for no library says what these say.
+The peer is scripted record by record, because no library sends these sequences.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from ringcast.security.tunnel import LINGER, Tunnel
 SECRET = Secret((new_key(1),)).render().encode()
 PATIENCE = 5.0
 RECORD = b"\x17\x03\x03\x00\x05hello"
-"""Looks like a record of the conversation, and can be opened by nobody."""
+"""An application data record that cannot be decrypted."""
 
 
 class Other:
-    """The other end: says exactly what the test wants."""
+    """A TLS peer scripted by the test."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
@@ -62,7 +62,7 @@ class Other:
         await self._loop.sock_sendall(self.connection, b"".join(parts))
 
     async def hears_goodbye(self) -> bool:
-        """Read to the end; return whether the last word was a goodbye."""
+        """Read until EOF; return whether the last record was ``close_notify``."""
         while data := await self._loop.sock_recv(self.connection, 65536):
             self._incoming.write(data)
         try:
@@ -77,7 +77,7 @@ class Other:
 
 
 class Inside(asyncio.Protocol):
-    """Writes down what a tunnel tells it."""
+    """A protocol that records the tunnel's callbacks."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -157,7 +157,7 @@ async def who_says_goodbye_and_takes_nothing_is_left() -> None:
 
 
 async def who_closes_at_once_after_a_goodbye_has_ended_in_order() -> None:
-    """As nodes do when they leave: what is on its way to them then resets the connection."""
+    """A leaving node closes immediately, so data still in flight to it causes a reset."""
     other, inside = await conversation()
     inside.transport.write(bytes(100_000))
     await other.say(other.goodbye())

@@ -1,4 +1,4 @@
-"""What a process keeps to prove who it is."""
+"""The key material with which a process authenticates."""
 
 import os
 import ssl

@@ -1,4 +1,4 @@
-"""What the patterns of a credential open, and what they leave closed."""
+"""The calls that a credential's patterns allow and deny."""
 
 import pytest
 

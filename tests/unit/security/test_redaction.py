@@ -1,4 +1,4 @@
-"""What people pass on, such as errors and logs, holds no secret."""
+"""Errors and logs contain no secrets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The secret: its file, its keys, and what is refused as one."""
+"""The cluster secret: file format, keys and validation."""
 
 import contextlib
 import os

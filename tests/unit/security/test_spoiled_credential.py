@@ -1,4 +1,4 @@
-"""A credential that was changed is refused without a word of its key."""
+"""A corrupted credential is rejected without revealing its key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A secret and a credential are what they say, however their file was saved."""
+"""Secrets and credentials parse identically regardless of encoding and line endings."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ SERVICE, GROUP = 12345, 2000
 
 
 def taken_by_a_service(path: Path, groups: list[int]) -> str:
-    """Return why a process of another user, in these groups, cannot have the secret; empty if it can."""
+    """Read the secret as another user in these groups; return the error, or an empty string."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:

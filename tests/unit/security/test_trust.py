@@ -1,4 +1,4 @@
-"""Trust: who believes whom, over real TLS handshakes in memory."""
+"""Peer authentication by `Trust`, tested with real TLS handshakes in memory."""
 
 import contextlib
 import itertools
@@ -34,7 +34,7 @@ def trust(secret: Secret = SECRET, cluster: str = "shop", **more: str) -> Trust:
 
 
 def shake(server: ssl.SSLContext | None, client: ssl.SSLContext | None) -> tuple[ssl.SSLObject, ssl.SSLObject]:
-    """Carry a whole handshake between two contexts; return both ends, the server's first."""
+    """Run a handshake between two contexts; return the server's and the client's SSL objects."""
     assert server is not None
     assert client is not None
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -93,7 +93,7 @@ def test_who_has_no_certificate_of_ours_gets_nothing(dialling: Callable[[], ssl.
 
 
 def _gullible(context: ssl.SSLContext | None) -> ssl.SSLContext:
-    """The attacker believes everybody: it is the member's check that has to refuse."""
+    """Disable the attacker's verification, so that only the member can refuse the handshake."""
     assert context is not None
     context.verify_mode = ssl.CERT_NONE
     return context
@@ -242,11 +242,11 @@ class TestRotation:
 
 OLD, NEW = new_key(1_700_000_000), new_key(1_700_000_001)
 STEPS = {"before": (OLD,), "added": (OLD, NEW), "promoted": (NEW, OLD), "dropped": (NEW,)}
-"""The keys of a secret that is being changed, after each step."""
+"""The secret's keys after each rotation step."""
 
 
 class TestDroppedKeys:
-    """Credentials that were issued between the steps, a while ago, and nodes that stand at any of them."""
+    """Credentials issued during a rotation, tested against nodes at each step."""
 
     def issued(self, step: str, role: Role) -> Credential:
         secret, age = Secret(STEPS[step]), OLDER_COUNTS + 1
@@ -413,7 +413,7 @@ class TestCredentials:
 
 
 class TestOwnAuthority:
-    """`Certificates`: here the authority of another secret plays the company's."""
+    """`Certificates`, with another secret's CA acting as the external CA."""
 
     def files(self, at: Path, name: str, cluster: str = "shop", own: OwnKey | None = None) -> Certificates:
         authority = Authority(OTHER_KEY, NODE)

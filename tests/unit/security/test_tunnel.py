@@ -1,4 +1,4 @@
-"""Tunnel: what both ends see, on both event loops."""
+"""The behaviour of both ends of a `Tunnel`, on both event loops."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ SCENARIOS: list[Scenario] = []
 
 
 def scenario(run: Scenario) -> Scenario:
-    """Have it run on each event loop, by the test below."""
+    """Register a scenario to run on each event loop."""
     SCENARIOS.append(run)
     return run
 
 
 class End(asyncio.Protocol):
-    """The inside of a tunnel: writes down what happens to it."""
+    """An inner protocol that records its callbacks."""
 
     def __init__(self) -> None:
         self.received = bytearray()
@@ -74,7 +74,7 @@ class End(asyncio.Protocol):
 
 @dataclass
 class Pair:
-    """Who dialled and who was dialled, each with the transport of its socket."""
+    """The client and server ends of a connection, with their socket transports."""
 
     dialler: End
     acceptor: End
@@ -188,7 +188,7 @@ async def an_abort_of_either_ends_both() -> None:
 
 @scenario
 async def the_dialler_hears_why_it_was_refused() -> None:
-    """Its own handshake is over by then: this is TLS 1.3."""
+    """In TLS 1.3 the client finishes its handshake before the server refuses it."""
     dialling, serving = contexts(of_dialler=OTHER)
     async with connected(gullible(dialling), serving) as pair:
         seen, raised = await pair.ended()

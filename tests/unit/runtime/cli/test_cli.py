@@ -33,7 +33,7 @@ def secret_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class FakeNode(socketserver.ThreadingTCPServer):
-    """Speaks the control channel; None as an answer is silence until the asker goes."""
+    """A control channel server. An answer of None makes it hang until the client disconnects."""
 
     daemon_threads = True
 
@@ -104,7 +104,7 @@ def ringcast_(*arguments: str) -> Result:
 def pair(
     second: Callable[[Answer], Answer | None], number: int = 3
 ) -> Generator[tuple[FakeNode, FakeNode], None, None]:
-    """Two members; `second` makes the other's answer of the one that it should give to status."""
+    """Run two fake members; `second` transforms the second member's status answer."""
     members: list[Answer] = []
 
     def answer(request: Answer) -> Answer:
@@ -357,7 +357,7 @@ def test_no_multicast_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cluster that fell in two is seen as such, whichever half is heard first."""
+    """A partition is detected regardless of which half is discovered first."""
     monkeypatch.setattr("ringcast.runtime.cli.commands.SPREADING", 0.01)
     with (
         listening(lambda _: status_of("one", one.at, [member("one", one.at)])) as one,

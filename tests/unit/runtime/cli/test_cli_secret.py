@@ -1,4 +1,4 @@
-"""`ringcast secret` as its user sees it: files, what is printed, what is refused. No nodes run here."""
+"""The files, output and errors of `ringcast secret`, without running nodes."""
 
 import json
 import os

@@ -136,7 +136,7 @@ def test_a_module_that_cannot_be_imported_is_exit_code_1(here: Path, monkeypatch
 
 
 class FakeNode:
-    """Starts and ends when the test says so."""
+    """A node whose start and stop the test controls."""
 
     id, address, cluster, members = "one", "127.0.0.1:1", "shop", ()
     was_drained = False

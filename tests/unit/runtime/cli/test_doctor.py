@@ -1,4 +1,4 @@
-"""What findings mean: values in, words out."""
+"""The findings that `ringcast doctor` derives from check results."""
 
 import platform
 import re
@@ -56,7 +56,7 @@ def of_node(
 
 
 def bad(findings: list[Finding]) -> Finding:
-    """Return the one finding that is not all right; it says what to do."""
+    """Return the only warning or problem, which must suggest a fix."""
     (finding,) = (finding for finding in findings if finding.level is not Level.OK)
     assert finding.todo
     return finding

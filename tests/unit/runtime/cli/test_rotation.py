@@ -1,4 +1,4 @@
-"""The steps of a rotation, told by the file alone, and who has not caught up."""
+"""Key rotation: choosing the next step from the file, and detecting lagging nodes."""
 
 import threading
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""An empty RINGCAST_LOG is none."""
+"""An empty RINGCAST_LOG counts as unset."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logs of failures say where, and not what users sent; and what others have chosen stands in them quoted."""
+"""Logged failures show code locations but no user data, and untrusted text is escaped."""
 
 import io
 import json
@@ -70,7 +70,7 @@ class Odd:
 
 
 def failures() -> list[BaseException]:
-    """Return exceptions that say what others have chosen, in every place that is printed."""
+    """Return exceptions with untrusted text in every printed field."""
     noted = ValueError("plain")
     noted.add_note(HOSTILE)
     noted.add_note(FORGED)
@@ -86,7 +86,7 @@ def failures() -> list[BaseException]:
 
 
 def log_all_that_others_choose(log: Any) -> int:
-    """Log it, and return how many events that were."""
+    """Log events with untrusted text, and return their number."""
     log = log.bind(bound=HOSTILE)
     log.info(HOSTILE)
     values = [

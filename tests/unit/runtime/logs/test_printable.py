@@ -1,4 +1,4 @@
-"""Texts of others, as the command line prints them."""
+"""Escaping of untrusted text in command-line output."""
 
 import json
 
