@@ -15,27 +15,27 @@ from .leaf import Leaf
 __all__ = ["client_side", "server_side"]
 
 
-def server_side(leaf: Leaf, believed: bytes, alpn: str) -> ssl.SSLContext:
-    """Return a context for incoming connections; `believed` holds the trusted CA certificates (PEM)."""
+def server_side(leaf: Leaf, trusted_cas: bytes, alpn: str) -> ssl.SSLContext:
+    """Return a context for incoming connections; `trusted_cas` holds the trusted CA certificates (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
-    return _made(context, leaf, believed, alpn)
+    return _configure(context, leaf, trusted_cas, alpn)
 
 
-def client_side(leaf: Leaf, believed: bytes, alpn: str) -> ssl.SSLContext:
-    """Return a context for outgoing connections; `believed` holds the trusted CA certificates (PEM)."""
+def client_side(leaf: Leaf, trusted_cas: bytes, alpn: str) -> ssl.SSLContext:
+    """Return a context for outgoing connections; `trusted_cas` holds the trusted CA certificates (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    return _made(context, leaf, believed, alpn)
+    return _configure(context, leaf, trusted_cas, alpn)
 
 
-def _made(context: ssl.SSLContext, leaf: Leaf, believed: bytes, alpn: str) -> ssl.SSLContext:
+def _configure(context: ssl.SSLContext, leaf: Leaf, trusted_cas: bytes, alpn: str) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_TICKET
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.set_alpn_protocols([alpn])
-    context.load_verify_locations(cadata=believed.decode("ascii"))
+    context.load_verify_locations(cadata=trusted_cas.decode("ascii"))
     _load(context, leaf.certificate + leaf.key)
     return context
 

@@ -7,8 +7,8 @@ node cannot issue certificates, and may call only the allowed methods.
 During a key rotation there are two CAs, and credential files are not updated when the older CA is dropped:
 
 * A client trusts the CA that signed its credential, and the current signing CA as reported by nodes. Until the drop,
-  nodes present a certificate from the older CA, unless the client requests the newer one (`asked_for`).
-* A node's credential trusts the older CA for `OLDER_COUNTS` seconds after issue, long enough for all members to load
+  nodes present a certificate from the older CA, unless the client requests the newer one (`sni_name`).
+* A node's credential trusts the older CA for `OLD_CA_GRACE` seconds after issue, long enough for all members to load
   the new signing key. Credentials from the first release lack this deadline. They trust both CAs until they expire, or
   until a member reports the drop (`Trust.heed`).
 """
@@ -37,13 +37,13 @@ from .private import read_private
 from .secret import Secret
 from .signed_id import is_own_id
 
-__all__ = ["OLDER_COUNTS", "Credential", "asked_for", "is_credential", "issue", "without"]
+__all__ = ["OLD_CA_GRACE", "Credential", "is_credential", "issue", "sni_name", "without"]
 
 _BLOCK = re.compile(rb"-----BEGIN ([A-Z ]+)-----\n(.*?)-----END \1-----\n?", re.DOTALL)
 _GOSSIP = "RINGCAST GOSSIP KEY"
 _OLDER = "RINGCAST OLDER KEYS"
 
-OLDER_COUNTS = 2.0
+OLD_CA_GRACE = 2.0
 """Seconds after issue for which a credential trusts an older CA. Nodes check the secret file every second."""
 
 
@@ -100,17 +100,17 @@ class Credential:
         """
         blocks = [(match[1].decode(), match[0], match[2]) for match in _BLOCK.finditer(data)]
         try:
-            return cls._put_together(blocks)
+            return cls._from_blocks(blocks)
         except HandshakeRefused as error:
-            raise ConfigError(f"{what} is no credential ({error}); `ringcast secret issue` makes one") from error
+            raise ConfigError(f"{what} is not a credential ({error}); `ringcast secret issue` makes one") from error
         except (ValueError, TypeError):
             found = [label for label, _, _ in blocks]
         # Raise outside the handler to avoid chaining: the parser's error may quote the private key.
-        count = f"{found.count('CERTIFICATE')} certificates and {found.count('PRIVATE KEY')} keys stand in it"
-        raise ConfigError(f"{what} is no credential, or was changed ({count}); `ringcast secret issue` makes one")
+        count = f"{found.count('CERTIFICATE')} certificates and {found.count('PRIVATE KEY')} keys found"
+        raise ConfigError(f"{what} is not a credential, or was changed ({count}); `ringcast secret issue` makes one")
 
     @classmethod
-    def _put_together(cls, blocks: list[tuple[str, bytes, bytes]]) -> Credential:
+    def _from_blocks(cls, blocks: list[tuple[str, bytes, bytes]]) -> Credential:
         """Build a credential from PEM blocks, each given as (label, whole block, body)."""
         from cryptography import x509
         from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -118,7 +118,7 @@ class Credential:
         certificates = [block for label, block, _ in blocks if label == "CERTIFICATE"]
         keys = [block for label, block, _ in blocks if label == "PRIVATE KEY"]
         if len(keys) != 1 or len(certificates) < 2:
-            raise ValueError("some are missing")
+            raise ValueError("a certificate or the key is missing")
         leaf = x509.load_pem_x509_certificate(certificates[0])
         if fingerprint(load_pem_private_key(keys[0], None).public_key()) != fingerprint(leaf.public_key()):
             raise ValueError("the key is not the certificate's")
@@ -158,14 +158,14 @@ class Credential:
 
     def dialling(self) -> ssl.SSLContext:
         """Return the SSL context for a client's connections to nodes."""
-        context = client_side(self.leaf, self.believed(time.time()), ALPN[CLIENTS])
+        context = client_side(self.leaf, self.trusted_cas(time.time()), ALPN[CLIENTS])
         if self.identity.signed_by is not None:
             # Wrapping is the only way to set the SNI name on every connection that uses this context.
-            asking = partial(context.wrap_bio, server_hostname=asked_for(self.identity.signed_by))
+            asking = partial(context.wrap_bio, server_hostname=sni_name(self.identity.signed_by))
             context.wrap_bio = asking  # type: ignore[method-assign]
         return context
 
-    def believed(self, now: float) -> bytes:
+    def trusted_cas(self, now: float) -> bytes:
         """Return the node CAs (PEM) that are trusted at the Unix time `now`."""
         signed_by = self.identity.signed_by
         if signed_by is None or now < self.older_until:
@@ -217,7 +217,9 @@ def issue(
     if not re.fullmatch(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{NAME_MAX - 21}}}", name):
         raise ConfigError(f"name {name!r}: it takes letters, digits, - and _, at most {NAME_MAX - 20}")
     if role == NODE and is_own_id(name):
-        raise ConfigError(f"name {name!r}: nodes with the secret have such ids, and no credential may speak for one")
+        raise ConfigError(
+            f"name {name!r}: nodes with the secret have such ids, and a credential must not impersonate one"
+        )
     if allow is not None and (len(allow) > PATTERNS_MAX or not all(0 < len(pattern) <= 200 for pattern in allow)):
         raise ConfigError(f"allow={allow!r}: it takes at most {PATTERNS_MAX} patterns such as 'Cart.*'")
     own = OwnKey(None if renewed is None else renewed.leaf.key)
@@ -237,11 +239,11 @@ def issue(
         gossip_keys=tuple((bytes.fromhex(key.id), gossip_key(key.material, cluster)) for key in secret.keys),
         tags=tuple(discovery_tag(key.material, cluster).hex() for key in secret.keys),
         older=tuple(key.id for key in secret.keys if key != secret.signing and key.made <= secret.signing.made),
-        older_until=now + OLDER_COUNTS,
+        older_until=now + OLD_CA_GRACE,
     )
 
 
-def asked_for(key_id: str) -> str:
+def sni_name(key_id: str) -> str:
     """Return the SNI name with which a client requests a node certificate signed by the given key."""
     return f"{key_id}.ringcast"
 

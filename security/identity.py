@@ -133,10 +133,10 @@ def _parts(uri: str) -> tuple[Role, str, str]:
     role: Role = NODE if match[2] == NODE else CLIENT
     cluster, name = unquote(match[1]), unquote(match[3])
     if len(name) > NAME_MAX or not (cluster + name).isprintable():
-        raise HandshakeRefused(f"its certificate names {uri[:200]!r}: a name has {NAME_MAX} characters to read at most")
+        raise HandshakeRefused(f"its certificate names {uri[:200]!r}: the limit is {NAME_MAX} printable characters")
     if identity_uri(cluster, role, name) != uri:
         raise HandshakeRefused(
-            f"its certificate names {uri[:200]!r}, which is written {identity_uri(cluster, role, name)[:200]!r}"
+            f"its certificate names {uri[:200]!r}, which must be written {identity_uri(cluster, role, name)[:200]!r}"
         )
     return role, cluster, name
 
@@ -151,8 +151,8 @@ def _allowed(certificate: x509.Certificate) -> tuple[str, ...] | None:
     assert isinstance(extension, x509.UnrecognizedExtension)
     patterns: object = json.loads(extension.value)
     if not isinstance(patterns, list):
-        raise ValueError("what it allows is no list")
+        raise ValueError("the allowed calls are not a list")
     found = tuple(pattern for pattern in cast("list[object]", patterns) if isinstance(pattern, str))
     if len(found) != len(cast("list[object]", patterns)) or len(found) > PATTERNS_MAX:
-        raise ValueError("what it allows are no patterns, or too many")
+        raise ValueError("the allowed calls are not strings, or are too many")
     return found

@@ -24,7 +24,7 @@ from .leaf import Leaf
 from .private import path_of, read_private
 from .redaction import holds_secret, shown
 from .secret import Key, Secret
-from .text_files import said
+from .text_files import normalised
 
 if TYPE_CHECKING:
     from .authority import OwnKey
@@ -84,12 +84,12 @@ class Origin(Protocol):
         ...
 
 
-def sealing(keys: Sequence[Key], cluster: str) -> tuple[tuple[bytes, bytes], ...]:
+def derive_gossip_keys(keys: Sequence[Key], cluster: str) -> tuple[tuple[bytes, bytes], ...]:
     """Derive `Material.gossip_keys` from a secret's keys."""
     return tuple((bytes.fromhex(key.id), gossip_key(key.material, cluster)) for key in keys)
 
 
-def announcing(keys: Sequence[Key], cluster: str) -> tuple[str, ...]:
+def derive_tags(keys: Sequence[Key], cluster: str) -> tuple[str, ...]:
     """Derive the discovery tags from a secret's keys."""
     return tuple(discovery_tag(key.material, cluster).hex() for key in keys)
 
@@ -134,8 +134,8 @@ class FromSecret:
             for_clients=issued[secret.oldest.id],
             nodes=b"".join(Authority(key, NODE).certificate() for key in secret.keys),
             clients=b"".join(Authority(key, CLIENT).certificate() for key in secret.keys),
-            gossip_keys=sealing(secret.keys, cluster),
-            tags=announcing(secret.keys, cluster),
+            gossip_keys=derive_gossip_keys(secret.keys, cluster),
+            tags=derive_tags(secret.keys, cluster),
             signing=secret.signing.id,
             accepted=tuple(key.id for key in secret.keys),
             renew_at=now + LIFETIME / 2,
@@ -215,9 +215,9 @@ class Certificates:
         from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
         if any(holds_secret(str(path)) for path in (self.ca, self.cert, self.key)):
-            raise ConfigError(f"{self}: each takes the path of a PEM file, and not what stands in it")
+            raise ConfigError(f"{self}: each takes the path of a PEM file, not its content")
         try:
-            authorities, chain = said(self.ca.read_bytes()), said(self.cert.read_bytes())
+            authorities, chain = normalised(self.ca.read_bytes()), normalised(self.cert.read_bytes())
         except OSError as error:
             raise ConfigError(f"{self}: {error.filename} cannot be read: {error.strerror}") from error
         private = read_private(self.key, "the private key")
@@ -228,7 +228,7 @@ class Certificates:
         except (ValueError, TypeError):
             first, keys = None, set[bytes]()
         if first is None:  # outside the handler to avoid chaining: the parser's error may quote the private key
-            raise ConfigError(f"{self}: these are no PEM certificates and their key")
+            raise ConfigError(f"{self}: the files do not hold PEM certificates and a private key")
         if len(keys) > 1:
             raise ConfigError(f"{self}: the key is not the certificate's")
         try:
@@ -270,8 +270,8 @@ class FromCertificates:
             for_clients=leaf,
             nodes=authorities,
             clients=authorities,
-            gossip_keys=sealing(keys, cluster),
-            tags=announcing(keys, cluster),
+            gossip_keys=derive_gossip_keys(keys, cluster),
+            tags=derive_tags(keys, cluster),
             signing=keys[0].id,
             accepted=tuple(key.id for key in keys),
             renew_at=float("inf"),

@@ -12,7 +12,7 @@ from pathlib import Path
 from ringcast.errors import ConfigError
 
 from .redaction import holds_secret
-from .text_files import said
+from .text_files import normalised
 
 __all__ = ["INSTEAD", "create_private", "path_of", "read_private", "user_data", "usual_data", "write_private"]
 
@@ -43,14 +43,14 @@ def read_private(path: Path, what: str) -> bytes:
     """
     if holds_secret(str(path)):  # check first: every later error would include the path
         raise ConfigError(
-            f"{what} is taken from a file, and what was given in the place of its path looks like the secret itself. "
-            "It is not repeated here: write it into a file that only you can read, and give the path of that"
+            f"{what} is read from a file, but the given path looks like the secret itself. "
+            "It is not repeated here: write it into a file that only you can read, and give that file's path"
         )
     try:
         with path.open("rb") as file:
             found = os.fstat(file.fileno())
             if not stat.S_ISREG(found.st_mode):
-                raise ConfigError(f"{what} {path} is no file; `ringcast secret new` makes one")
+                raise ConfigError(f"{what} {path} is not a regular file; `ringcast secret new` makes one")
             if os.name == "posix":
                 _check_private(path, what, found)
             data = file.read(_BYTES_MAX + 1)
@@ -62,8 +62,8 @@ def read_private(path: Path, what: str) -> bytes:
     except (OSError, ValueError) as error:
         raise ConfigError(f"{what} {path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
     if len(data) > _BYTES_MAX:
-        raise ConfigError(f"{what} {path} is longer than {_BYTES_MAX} bytes: it is something else")
-    return said(data)
+        raise ConfigError(f"{what} {path} is longer than {_BYTES_MAX} bytes: check the path")
+    return normalised(data)
 
 
 def _check_private(path: Path, what: str, found: os.stat_result) -> None:

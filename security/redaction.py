@@ -18,7 +18,7 @@ __all__ = ["holds_secret", "shown", "shown_address"]
 _SHORTEST = 32
 """The minimum length of a secret in characters, see `secret`."""
 
-_RESTLESS = 0.2
+_RANDOM_CHANGE_RATE = 0.2
 """Text counts as random if more than this share of adjacent characters differ in kind (lower case, upper case, digit).
 
 Names change kind only a few times; random text does so at a third of its positions or more.
@@ -82,4 +82,4 @@ def holds_secret(text: str) -> bool:
 def _is_random(run: str) -> bool:
     kinds = [(sign.isdigit(), sign.isupper()) for sign in run if sign.isalnum()]
     changes = sum(one != other for one, other in pairwise(kinds))
-    return len(kinds) >= 20 and changes > _RESTLESS * len(kinds)
+    return len(kinds) >= 20 and changes > _RANDOM_CHANGE_RATE * len(kinds)

@@ -33,7 +33,7 @@ from ringcast.values import dataclass
 
 from .keys import key_id
 from .private import create_private, path_of, read_private, user_data
-from .text_files import said, unquoted
+from .text_files import normalised, unquoted
 from .variables import variable
 
 __all__ = ["Key", "Secret", "Where", "find_secret", "new_key", "take_secret"]
@@ -117,10 +117,10 @@ class Secret:
         Raises:
             ConfigError: If a key is short, guessable or duplicated, or a line is not a key.
         """
-        data = said(bytes(data))
+        data = normalised(bytes(data))
         has_keys = re.search(rb"rc1\.\d{9,12}\.", data) is not None  # the file may also have non-ASCII comments
         if not _is_text(data) and not has_keys:
-            return cls((Key(_measured(data, what)),))
+            return cls((Key(_check_entropy(data, what)),))
         text = data.strip()
         lines = [_unquoted(line) for line in text.split(b"\n")]
         lines = [line for line in lines if line and not line.startswith(b"#")]
@@ -129,9 +129,9 @@ class Secret:
         if has_keys or any(line.startswith(f"{_VERSION}.".encode()) for line in lines):
             keys = tuple(_key_of(line, what) for line in lines)
         else:
-            keys = (Key(_strong(_unquoted(text), what)),)
+            keys = (Key(_check_text_key(_unquoted(text), what)),)
         if len(keys) > KEYS_MAX:
-            raise ConfigError(f"{what} holds {len(keys)} keys; {KEYS_MAX} are the most, and two are enough")
+            raise ConfigError(f"{what} holds {len(keys)} keys; the maximum is {KEYS_MAX}, and two are enough")
         if len({key.material for key in keys}) < len(keys):
             raise ConfigError(f"{what} holds a key twice")
         return cls(keys)
@@ -158,18 +158,18 @@ def _unquoted(line: bytes) -> bytes:
 def _key_of(line: bytes, what: str) -> Key:
     match = re.fullmatch(rb"rc1\.(\d{1,12})\.([A-Za-z0-9_-]+)", line)
     if match is None:
-        raise ConfigError(f"{what} has a line that is no key; {_MAKE_ONE}")
+        raise ConfigError(f"{what} has a line that is not a key; {_MAKE_ONE}")
     encoded = match[2]
     try:
         material = base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4))
     except binascii.Error as error:
         raise ConfigError(f"{what} has a key that was cut off: {error}") from error
-    return Key(_measured(material, what), int(match[1]))
+    return Key(_check_entropy(material, what), int(match[1]))
 
 
-def _strong(data: bytes, what: str) -> bytes:
+def _check_text_key(data: bytes, what: str) -> bytes:
     """Return a raw text key, or raise `ConfigError` if it is weak."""
-    _measured(data, what)
+    _check_entropy(data, what)
     if not re.fullmatch(rb"[0-9a-fA-F]+", data):
         kinds = (rb"[a-z]", rb"[A-Z]", rb"[0-9]")
         if b" " in data or not all(re.search(kind, data) for kind in kinds):
@@ -177,9 +177,9 @@ def _strong(data: bytes, what: str) -> bytes:
     return data
 
 
-def _measured(data: bytes, what: str) -> bytes:
+def _check_entropy(data: bytes, what: str) -> bytes:
     if len(data) < MATERIAL_BYTES:
-        raise ConfigError(f"{what} has {len(data)} bytes; {MATERIAL_BYTES} random ones are the least. {_MAKE_ONE}")
+        raise ConfigError(f"{what} has {len(data)} bytes; it needs {MATERIAL_BYTES} or more random bytes. {_MAKE_ONE}")
     steps = bytes((b - a) % 256 for a, b in itertools.pairwise(data))
     if min(_bits(data), _bits(steps)) < _BITS_MIN:
         raise ConfigError(f"{what} repeats itself and can be guessed; {_MAKE_ONE}")

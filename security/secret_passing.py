@@ -14,11 +14,11 @@ from pathlib import Path
 
 from .private import create_private
 
-__all__ = ["handed"]
+__all__ = ["secret_file"]
 
 
 @contextmanager
-def handed(secret: bytes) -> Iterator[Path]:
+def secret_file(secret: bytes) -> Iterator[Path]:
     """Write a secret to a private file and yield its path, which is valid until the context exits."""
     if hasattr(os, "memfd_create"):
         with os.fdopen(os.memfd_create("ringcast secret"), "wb") as file:

@@ -47,7 +47,7 @@ class _Reader(asyncio.StreamReader):
             raise
 
 
-class _Inside(asyncio.StreamReaderProtocol):
+class _StreamProtocol(asyncio.StreamReaderProtocol):
     """A stream protocol with a future that resolves when the tunnel is open."""
 
     def __init__(self, reader: _Reader) -> None:
@@ -93,7 +93,7 @@ async def dialled(
     Raises:
         OSError: If the connection or the handshake fails; see `explained`.
     """
-    inside = _Inside(_Reader())
+    inside = _StreamProtocol(_Reader())
     protocol = inside if context is None else Tunnel(context, inside, prologue=prologue)
     raw, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
     reader, writer = await inside.streams(raw)
@@ -114,7 +114,7 @@ async def accepted(
     Raises:
         OSError: If the handshake fails; see `explained`.
     """
-    inside = _Inside(_Reader())
+    inside = _StreamProtocol(_Reader())
     protocol = inside if context is None else Tunnel(context, inside, is_server=True)
     try:
         raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, connection)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import codecs
 import re
 
-__all__ = ["said", "unquoted"]
+__all__ = ["normalised", "unquoted"]
 
 _MARKS = "rc1.", "-----BEGIN "
 """Markers of the files that ringcast writes; random bytes do not contain them."""
@@ -20,9 +20,9 @@ _COLOUR = re.compile(rb"\x1b\[[0-9;]*m")
 _BLANK = " \t\v\f\u00a0\u200b\u2060\ufeff"
 
 
-def said(data: bytes) -> bytes:
+def normalised(data: bytes) -> bytes:
     """Convert text to UTF-8 with stripped lines and Unix line endings. Return binary data unchanged."""
-    text = _narrow(data).removeprefix(codecs.BOM_UTF8)
+    text = _to_utf8(data).removeprefix(codecs.BOM_UTF8)
     if not (_is_marked(text) or _is_ascii_text(text)):
         return data
     text = _COLOUR.sub(b"", text).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
@@ -40,7 +40,7 @@ def unquoted(text: str) -> str:
     return text
 
 
-def _narrow(data: bytes) -> bytes:
+def _to_utf8(data: bytes) -> bytes:
     """Convert UTF-16 or UTF-32 text to UTF-8. Return other data unchanged."""
     for encoding in reversed(_WIDE):  # UTF-32 first: its byte order mark starts with that of UTF-16
         try:

@@ -26,7 +26,7 @@ from ringcast.logger import get_logger
 
 from .channels import ALPN, CLIENTS
 from .contexts import client_side, server_side
-from .credential import Credential, asked_for, is_credential, without
+from .credential import Credential, is_credential, sni_name, without
 from .identity import CLIENT, NODE, Identity, identity_of
 from .material import Certificates, FromCertificates, FromCredential, FromSecret, Material, Origin
 from .secret import Where, find_secret
@@ -92,9 +92,9 @@ class Trust:
         self.node_id = node_id or (own if name in ("", "*") else f"{name}.{own}")
         self._seen = _signature(origin.files)
         self._contexts: dict[tuple[bytes, bool], ssl.SSLContext] = {}
-        self._ends: set[float] = set()
+        self._expiries: set[float] = set()
         """Unix times at which connections expire with the certificates of peer nodes."""
-        self._has_said_so = False
+        self._expiry_logged = False
         self.seated: frozenset[str] = frozenset()
         """The ids of the members of the current view."""
         self._dropped: set[str] = set()
@@ -119,7 +119,7 @@ class Trust:
         ]
         return replace(
             material,
-            nodes=without(credential.believed(now), dropped),
+            nodes=without(credential.trusted_cas(now), dropped),
             clients=without(material.clients, dropped),
             gossip_keys=tuple(key for key, _ in keys),
             tags=tuple(tag for _, tag in keys),
@@ -131,8 +131,8 @@ class Trust:
         """Drop the credential's keys that are missing from `accepted`, as reported by a member with the secret."""
         if not isinstance(self._origin, FromCredential) or not isinstance(accepted, list):
             return
-        told = set(map(str, cast("list[object]", accepted)))
-        if self.signing in told and (dropped := set(self.accepted) - told):
+        reported = set(map(str, cast("list[object]", accepted)))
+        if self.signing in reported and (dropped := set(self.accepted) - reported):
             self._dropped |= dropped
             self._seen = ()  # force a reload at the next `refresh`
 
@@ -166,7 +166,7 @@ class Trust:
             if path is None:
                 raise ConfigError("a credential is given as a file: Node(secret='path')")
             if isinstance(tls, Certificates):
-                raise ConfigError(f"{path} is a credential, with a certificate of its own: tls=… would be another")
+                raise ConfigError(f"{path} is a credential with a certificate of its own: remove tls=…")
             origin = FromCredential(path)
         else:
             origin = FromSecret(data, path)
@@ -267,11 +267,11 @@ class Trust:
         context = contexts.get((channel, serves))
         if context is None:
             leaf = material.for_clients if channel == CLIENTS else material.leaf
-            believed = material.clients if channel == CLIENTS and serves else material.nodes
-            context = (server_side if serves else client_side)(leaf, believed, ALPN[channel])
+            trusted_cas = material.clients if channel == CLIENTS and serves else material.nodes
+            context = (server_side if serves else client_side)(leaf, trusted_cas, ALPN[channel])
             if channel == CLIENTS and serves and material.leaf != leaf:
-                _show_who_asks(
-                    context, asked_for(material.signing), server_side(material.leaf, believed, ALPN[channel])
+                _select_by_sni(
+                    context, sni_name(material.signing), server_side(material.leaf, trusted_cas, ALPN[channel])
                 )
             contexts[channel, serves] = context
         return context
@@ -289,13 +289,13 @@ class Trust:
         """
         agreed = connection.selected_alpn_protocol()
         if agreed != ALPN[channel]:
-            raise HandshakeRefused(f"the TLS handshake was about {agreed!r}, and this connection is {ALPN[channel]!r}")
+            raise HandshakeRefused(f"the TLS handshake negotiated {agreed!r}, but this connection is {ALPN[channel]!r}")
         der = connection.getpeercert(True)
         if der is None:
             raise HandshakeRefused("it has shown no certificate")
         identity = admitted(der, channel, self.cluster, expected)
         if identity.role == NODE and self.was_issued(identity):  # client connections track their own expiry
-            self._ends.add(identity.until + LEEWAY)
+            self._expiries.add(identity.until + LEEWAY)
         return identity
 
     # ---- reloading -----------------------------------------------------------------------------
@@ -309,20 +309,20 @@ class Trust:
             Whether connections must be checked again, because the material changed or a peer's certificate expired.
         """
         now = self._clock()
-        over = {end for end in tuple(self._ends) if end < now}
-        self._ends -= over
+        over = {end for end in tuple(self._expiries) if end < now}
+        self._expiries -= over
         return self._reread(now) or bool(over)
 
     def _reread(self, now: float) -> bool:
         seen = _signature(self._origin.files)
         if seen == self._seen and now < self._material.renew_at:
-            self._note_end(now)
+            self._log_expiry(now)
             return False
         self._seen = seen
         try:
             material = self._read(now)
         except ConfigError as error:
-            self._log.error("a file has changed and is wrong: what was in it stays in force", reason=str(error))
+            self._log.error("a changed file is invalid: its previous content stays in force", reason=str(error))
             return False
         identity = _identity_in(material)
         if identity.key != self.key:
@@ -335,20 +335,20 @@ class Trust:
         self._material, self._identity, self._contexts = material, identity, {}
         what = "the keys of the secret have changed" if changed else "certificate renewed"
         self._log.info(what, signs=self.signing, accepts=self.accepted)
-        self._has_said_so = False
+        self._expiry_logged = False
         return True
 
-    def _note_end(self, now: float) -> None:
+    def _log_expiry(self, now: float) -> None:
         """Log once that this node's certificate has expired."""
-        if now > self._identity.until and self.is_issued and not self._has_said_so:
-            self._has_said_so = True
+        if now > self._identity.until and self.is_issued and not self._expiry_logged:
+            self._expiry_logged = True
             self._log.error(
                 "the certificate of this node has ended, so others close their connections to it: issue it anew, into "
                 "the same file (`ringcast secret issue --out FILE`)"
             )
 
 
-def _show_who_asks(context: ssl.SSLContext, name: str, other: ssl.SSLContext) -> None:
+def _select_by_sni(context: ssl.SSLContext, name: str, other: ssl.SSLContext) -> None:
     """Make a server context switch to `other` for clients that send the SNI name `name`.
 
     During a rotation, older credentials trust only the older CA, and newer credentials no longer trust that CA.
@@ -370,7 +370,7 @@ def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = No
     identity = identity_of(der)
     wanted = CLIENT if channel == CLIENTS and expected is None else NODE
     if identity.role != wanted:
-        raise HandshakeRefused(f"it is {identity}, and only a {wanted} has business here")
+        raise HandshakeRefused(f"it is {identity}, and only a {wanted} may use this channel")
     if identity.cluster != cluster:
         raise HandshakeRefused(
             f"it is {identity}, and this is cluster {cluster!r}: give both the same cluster name, or keep them apart"
@@ -391,7 +391,7 @@ def explained(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         match error.verify_code:
             case 10:  # see `has_expired`
-                return "its certificate has expired: is a clock wrong, or a credential to be issued anew?"
+                return "its certificate has expired: check the clocks, or reissue the credential"
             case 9:
                 return "its certificate is not valid yet: a clock is wrong by more than an hour"
             case _:

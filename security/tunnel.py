@@ -36,7 +36,7 @@ LINGER = 1.0
 STALLED = 10.0
 """Seconds without write progress before a closing connection is aborted: the peer may never read again."""
 
-CUT = "it ended without a goodbye: its process was killed, or something on the way has cut it"
+CUT = "it ended without a goodbye: its process was killed, or the network cut the connection"
 """The error message for EOF without ``close_notify``."""
 
 _IN_CLEAR = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
@@ -76,7 +76,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._is_open = False
         self._is_closing = False
         self._has_ended = False
-        self._has_parted = False
+        self._got_close_notify = False
         """Whether the peer has sent ``close_notify``."""
         self._was_cut = False
         """Whether EOF arrived without ``close_notify``."""
@@ -89,7 +89,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._raw = cast(asyncio.Transport, transport)
         if self._prologue:
             self._raw.write(self._prologue)
-        self._is_opened()
+        self._advance_handshake()
 
     def data_received(self, data: bytes) -> None:
         """Continue the handshake, or decrypt the data for the inner protocol."""
@@ -98,7 +98,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._read()
         elif not self._is_closing:  # discard input while closing, or the buffer could grow without bound
             self._incoming.write(data)
-            if self._is_opened():
+            if self._advance_handshake():
                 self._read()
 
     def eof_received(self) -> None:
@@ -110,7 +110,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._raw = None
         if self._linger is not None:
             self._linger.cancel()
-        if self._has_parted:
+        if self._got_close_notify:
             exc = None  # our close_notify causes a harmless reset if the peer has already closed
         elif exc is None and not self._is_open:
             exc = ConnectionAbortedError("the TLS handshake was broken off: is it another program, or with tls=False?")
@@ -128,7 +128,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         if self._is_open:
             self._inside.resume_writing()
 
-    def _is_opened(self) -> bool:
+    def _advance_handshake(self) -> bool:
         """Advance the handshake; return whether it is complete and the tunnel is still open."""
         try:
             self._tls.do_handshake()
@@ -148,16 +148,16 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         try:
             record = self._unseal(_RECORD)
         except ssl.SSLError as error:
-            self._open_all([], error)
+            self._decrypt_all([], error)
             return
         if not record or self._incoming.pending:
-            self._open_all([record] if record else [])
+            self._decrypt_all([record] if record else [])
             return
         if self._outgoing.pending:
             self._flush()
         self._inside.data_received(record)
 
-    def _open_all(self, records: list[bytes], end: ssl.SSLError | None = None) -> None:
+    def _decrypt_all(self, records: list[bytes], end: ssl.SSLError | None = None) -> None:
         """Decrypt the remaining records, deliver them together, then handle any error or ``close_notify``."""
         is_over = not records
         try:
@@ -178,11 +178,11 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         if end is not None and not isinstance(end, ssl.SSLZeroReturnError):
             self._refuse(end)
         elif is_over or end is not None:
-            self._part()
+            self._on_close_notify()
 
-    def _part(self) -> None:
+    def _on_close_notify(self) -> None:
         """Reply to the peer's ``close_notify``, and close."""
-        self._has_parted = True
+        self._got_close_notify = True
         self._incoming.read()
         if not self._is_closing:
             self._inside.eof_received()
@@ -249,15 +249,15 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
                 self._tls.unwrap()
             self._flush()
         self._raw.close()
-        self._look_on()
+        self._abort_if_stalled()
 
-    def _look_on(self, unsent: int = 0) -> None:
+    def _abort_if_stalled(self, unsent: int = 0) -> None:
         """Abort if the write buffer still holds `unsent` bytes; otherwise check again later until it is empty."""
         left = self.get_write_buffer_size()
         if left and left == unsent:
             self.abort()
-        elif left and not self._has_parted:
-            self._linger = asyncio.get_running_loop().call_later(STALLED, self._look_on, left)
+        elif left and not self._got_close_notify:
+            self._linger = asyncio.get_running_loop().call_later(STALLED, self._abort_if_stalled, left)
 
     def abort(self) -> None:
         """Close immediately, discarding buffered data."""

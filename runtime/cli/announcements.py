@@ -24,7 +24,7 @@ SEARCH = 2.5
 SETTLE = 0.25
 """Seconds to look for more nodes after the first, because a partitioned cluster has several views."""
 _ASK_LIMIT_MS = 1000
-_ASKING_MAX = 64
+_RESOLVING_MAX = 64
 """Maximum number of announcements to resolve: any local process can publish an unlimited number."""
 
 
@@ -50,9 +50,9 @@ async def announcements(
         OSError: If the interfaces do not support multicast.
     """
     found: asyncio.Queue[Announced] = asyncio.Queue()
-    asking: set[asyncio.Task[None]] = set()
+    resolving: set[asyncio.Task[None]] = set()
 
-    async def ask(zeroconf: Multicast, name: str, tag: str) -> None:
+    async def resolve(zeroconf: Multicast, name: str, tag: str) -> None:
         info = AsyncServiceInfo(SERVICE_TYPE, name)
         # Request a multicast reply: local nodes share port 5353, so a unicast reply may reach the wrong socket.
         if await info.async_request(zeroconf, _ASK_LIMIT_MS, question_type=DNSQuestionType.QM):
@@ -62,9 +62,9 @@ async def announcements(
 
     def on_change(zeroconf: Multicast, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         tag = tag_in(name)
-        is_news = state_change is ServiceStateChange.Added and tag is not None and (tags is None or tag in tags)
-        if tag is not None and is_news and len(asking) < _ASKING_MAX:
-            asking.add(asyncio.create_task(ask(zeroconf, name, tag)))
+        is_new = state_change is ServiceStateChange.Added and tag is not None and (tags is None or tag in tags)
+        if tag is not None and is_new and len(resolving) < _RESOLVING_MAX:
+            resolving.add(asyncio.create_task(resolve(zeroconf, name, tag)))
 
     multicast = AsyncZeroconf(interfaces=list(interfaces), ip_version=IPVersion.V4Only)
     browser = AsyncServiceBrowser(
@@ -73,14 +73,14 @@ async def announcements(
     try:
         yield found
     finally:
-        for task in asking:
+        for task in resolving:
             task.cancel()
-        await asyncio.gather(*asking, return_exceptions=True)
+        await asyncio.gather(*resolving, return_exceptions=True)
         await browser.async_cancel()
         await multicast.async_close()
 
 
-async def heard(tags: Collection[str]) -> list[str]:
+async def discover_local(tags: Collection[str]) -> list[str]:
     """Return the addresses of nodes that announce themselves on this machine with one of the tags.
 
     Raises:

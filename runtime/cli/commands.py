@@ -20,14 +20,14 @@ import ringcast
 from ..node.control import KEY_KINDS, MAX_LISTED
 from .doctor import doctor
 from .drain import dissolve, drain
-from .environment import settle
+from .environment import normalise_environment
 from .inquiry import Answer, NoAnswerError
-from .options import Look, looking, print_json, run
+from .options import QueryOptions, print_json, query_options, run
 from .secret import secret
-from .tables import say, show
+from .tables import print_line, show
 from .up import up
 
-SPREADING = 0.5
+VIEW_PROPAGATION = 0.5
 """Seconds to let a new view reach all members before differing views are reported."""
 
 
@@ -36,7 +36,7 @@ SPREADING = 0.5
 @click.pass_context
 def cli(context: click.Context) -> None:
     """Run and manage clusters of ringcast, a distributed actor runtime for Python."""
-    settle(context)
+    normalise_environment(context)
 
 
 cli.add_command(up)
@@ -47,8 +47,8 @@ cli.add_command(dissolve)
 
 
 @cli.command()
-@looking
-def status(look: Look) -> None:
+@query_options
+def status(options: QueryOptions) -> None:
     """Check the health of the cluster.
 
     Shows whether each member responds and is ready, and whether all members agree on the membership. Exits with code 1
@@ -56,15 +56,15 @@ def status(look: Look) -> None:
     """
 
     async def ask() -> Answer:
-        inquiry = look.inquiry()
+        inquiry = options.inquiry()
         found = _status(await inquiry.everywhere("status"))
         if not found["agreed"]:
-            await asyncio.sleep(SPREADING)
+            await asyncio.sleep(VIEW_PROPAGATION)
             found = _status(await inquiry.everywhere("status"))
         return found
 
     found = run(ask())
-    if look.as_json:
+    if options.as_json:
         print_json(found)
     else:
         _show_status(found)
@@ -72,9 +72,9 @@ def status(look: Look) -> None:
         sys.exit(1)
 
 
-def _status(told: list[tuple[Answer, Answer | NoAnswerError]]) -> Answer:
+def _status(replies: list[tuple[Answer, Answer | NoAnswerError]]) -> Answer:
     nodes: list[Answer] = []
-    for member, answer in told:
+    for member, answer in replies:
         entry: Answer = {"id": member["id"], "address": member["address"], "leaving": member["leaving"]}
         if isinstance(answer, NoAnswerError):
             entry |= {"answers": False, "reason": str(answer)}
@@ -108,16 +108,16 @@ def _show_status(found: Answer) -> None:
     silent = [entry for entry in found["nodes"] if not entry["answers"]]
     views = sorted({f"{e['view']['lineage']}/{e['view']['number']}" for e in found["nodes"] if e["answers"]})
     for entry in silent:
-        say(f"{entry['id']} ({entry['address']}): {entry['reason']}", bad=True)
+        print_line(f"{entry['id']} ({entry['address']}): {entry['reason']}", bad=True)
     for entry in found["nodes"]:
         if entry["answers"] and entry["waits_for"]:
-            say(f"{entry['id']} ({entry['address']}) waits for {entry['waits_for']}", bad=True)
+            print_line(f"{entry['id']} ({entry['address']}) waits for {entry['waits_for']}", bad=True)
     if not found["agreed"]:
-        say(f"the members do not agree: they are in the views {', '.join(views)}", bad=True)
+        print_line(f"the members do not agree: they are in the views {', '.join(views)}", bad=True)
     elif views:
         count = len(found["nodes"])
         what = "1 member, in" if count == 1 else f"{count} members, agreed on"
-        say(f"cluster {found['cluster']}: {what} view {views[0]}")
+        print_line(f"cluster {found['cluster']}: {what} view {views[0]}")
 
 
 def _answers(entry: Answer) -> bool | str:
@@ -125,14 +125,14 @@ def _answers(entry: Answer) -> bool | str:
 
 
 @cli.command()
-@looking
-def members(look: Look) -> None:
+@query_options
+def members(options: QueryOptions) -> None:
     """List the members of the cluster.
 
     Shows the membership as one node sees it, most senior member first.
     """
-    seen = run(look.inquiry().first())
-    if look.as_json:
+    seen = run(options.inquiry().first())
+    if options.as_json:
         by = {"id": seen["id"], "address": seen["address"]}
         print_json({"cluster": seen["cluster"], "seen_by": by} | {k: seen[k] for k in ("view", "members")})
         return
@@ -150,19 +150,25 @@ def members(look: Look) -> None:
             for member in seen["members"]
         ),
     )
-    say(f"cluster {seen['cluster']}, view {seen['view']['number']}, as seen by {seen['id']}")
+    print_line(f"cluster {seen['cluster']}, view {seen['view']['number']}, as seen by {seen['id']}")
 
 
 @cli.command()
-@looking
-@click.option("--class", "wanted", metavar="CLASS", help="Only of this class: its name, or the last part.")
-@click.option("--limit", type=click.IntRange(1, MAX_LISTED), default=1000, show_default=True, help="At most so many.")
-def actors(look: Look, wanted: str | None, limit: int) -> None:
+@query_options
+@click.option("--class", "wanted", metavar="CLASS", help="List only actors of this class (full or short name).")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, MAX_LISTED),
+    default=1000,
+    show_default=True,
+    help="Maximum number of actors to list.",
+)
+def actors(options: QueryOptions, wanted: str | None, limit: int) -> None:
     """List the active actors on all members.
 
     Also lists actors that are waiting for a node to run on. Exits with code 1 if a member does not respond.
     """
-    inquiry = look.inquiry()
+    inquiry = options.inquiry()
     total, listed, silent = 0, list[Answer](), list[Answer]()
     for member, answer in run(inquiry.everywhere("actors", limit=limit, **{"class": wanted})):
         where = {"node": member["id"], "address": member["address"]}
@@ -173,7 +179,7 @@ def actors(look: Look, wanted: str | None, limit: int) -> None:
             nowhere = {"node": None, "address": None, "keeper": member["id"]}  # for an actor that has no node yet
             listed += [actor | (nowhere if actor.get("waits_for") else where) for actor in answer["actors"]]
     listed = sorted(listed, key=lambda actor: (actor["class"], actor["actor"]))[:limit]
-    if look.as_json:
+    if options.as_json:
         print_json({"total": total, "actors": listed, "silent": silent})
     else:
         show(
@@ -193,21 +199,21 @@ def actors(look: Look, wanted: str | None, limit: int) -> None:
                 for actor in listed
             ),
         )
-        say(f"{len(listed)} of {total} actors" if len(listed) < total else f"{total} actors")
+        print_line(f"{len(listed)} of {total} actors" if len(listed) < total else f"{total} actors")
         for entry in silent:
-            say(f"{entry['node']} ({entry['address']}): {entry['reason']}", bad=True)
+            print_line(f"{entry['node']} ({entry['address']}): {entry['reason']}", bad=True)
     if silent:
         sys.exit(1)
 
 
 @cli.command()
-@looking
+@query_options
 @click.argument("wanted", metavar="CLASS")
 @click.argument("key")
-@click.option("--int", "kind", flag_value="int", help="KEY is an int; write a negative one after `--`.")
+@click.option("--int", "kind", flag_value="int", help="KEY is an integer. Put `--` before a negative KEY.")
 @click.option("--bytes", "kind", flag_value="bytes", help="KEY is bytes, in hexadecimal.")
 @click.option("--uuid", "kind", flag_value="uuid", help="KEY is a UUID.")
-def locate(look: Look, wanted: str, key: str, kind: str | None) -> None:
+def locate(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None:
     """Show which node owns an actor.
 
     Looks up the actor with the given CLASS and KEY on the hash ring, and shows whether it is active on that node. KEY
@@ -218,11 +224,11 @@ def locate(look: Look, wanted: str, key: str, kind: str | None) -> None:
         KEY_KINDS[kind](key)
     except ValueError as error:
         raise click.UsageError(f"KEY {key!r} cannot be read as {kind}: {error}") from None
-    place = run(look.inquiry().locate(wanted, kind, key))
-    if look.as_json:
+    place = run(options.inquiry().locate(wanted, kind, key))
+    if options.as_json:
         print_json({"node" if name == "id" else name: value for name, value in place.items()})
     else:
         state = {True: "active", False: "not active", None: "the node does not answer"}[place["active"]]
-        say(f"{place['actor']}: node {place['id']} ({place['address']}), {state}", bad=place["active"] is None)
+        print_line(f"{place['actor']}: node {place['id']} ({place['address']}), {state}", bad=place["active"] is None)
     if place["active"] is None:
         sys.exit(1)

@@ -7,11 +7,11 @@ import sys
 
 import click
 
-from .environment import as_found
+from .environment import original_environment
 from .findings import Finding, Level, findings
 from .network_interfaces import Interface, interfaces
-from .options import Look, checked_address, looking_around, print_json
-from .tables import say
+from .options import QueryOptions, checked_address, cluster_options, print_json
+from .tables import print_line
 
 _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBLEM "}
 
@@ -23,25 +23,40 @@ _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBL
     metavar="HOST:PORT",
     multiple=True,
     callback=checked_address,
-    help="Examine this node, too. May be repeated.",
+    help="Also check the node at this address. May be repeated.",
 )
 @click.option(
     "--seconds",
     type=click.FloatRange(min=0),
     default=3.0,
     show_default=True,
-    help="How long to listen for announcements.",
+    help="Seconds to listen for zeroconf announcements.",
 )
-@click.option("--interface", "only", metavar="ADDRESS", multiple=True, help="Try only this one. May be repeated.")
-@looking_around
-def doctor(look: Look, nodes: tuple[str, ...], seconds: float, only: tuple[str, ...]) -> None:
+@click.option(
+    "--interface",
+    "only",
+    metavar="ADDRESS",
+    multiple=True,
+    help="Test only the interface with this IPv4 address. May be repeated.",
+)
+@cluster_options
+def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: tuple[str, ...]) -> None:
     """Diagnose why nodes cannot find or reach each other.
 
     Tests multicast on each network interface, listens for announcements, and checks every discovered or named node over
     TCP and UDP. Suggests a fix for each problem. Exits with code 1 if there is a problem.
     """
-    found = asyncio.run(findings(look.trust(), nodes, _on(only), as_found(), seconds=seconds, limit=look.timeout))
-    if look.as_json:
+    found = asyncio.run(
+        findings(
+            options.trust(),
+            nodes,
+            _select_interfaces(only),
+            original_environment(),
+            seconds=seconds,
+            limit=options.timeout,
+        )
+    )
+    if options.as_json:
         counts = {level.value: sum(finding.level is level for finding in found) for level in Level}
         print_json({"counts": counts, "findings": [finding.shown() for finding in found]})
     else:
@@ -50,21 +65,21 @@ def doctor(look: Look, nodes: tuple[str, ...], seconds: float, only: tuple[str, 
         sys.exit(1)
 
 
-def _on(only: tuple[str, ...]) -> list[Interface]:
+def _select_interfaces(only: tuple[str, ...]) -> list[Interface]:
     known = interfaces()
     for address in only:
         if not any(interface.address == address for interface in known):
             there = ", ".join(f"{interface.address} ({interface.name})" for interface in known)
-            raise click.BadParameter(f"{address!r} is no address of this machine; there are {there}")
+            raise click.BadParameter(f"{address!r} is not an address of this machine; available: {there}")
     return [interface for interface in known if not only or interface.address in only]
 
 
 def _show(found: list[Finding]) -> None:
     for finding in found:
         bad = finding.level is Level.PROBLEM
-        say(f"{_MARKS[finding.level]}{finding.about}: {finding.found}", bad=bad)
+        print_line(f"{_MARKS[finding.level]}{finding.about}: {finding.found}", bad=bad)
         if finding.todo:
-            say(f"        -> {finding.todo}")
+            print_line(f"        -> {finding.todo}")
     problems = sum(finding.level is Level.PROBLEM for finding in found)
     warnings = sum(finding.level is Level.WARNING for finding in found)
-    say(f"{problems} problem(s), {warnings} warning(s)", bad=problems > 0)
+    print_line(f"{problems} problem(s), {warnings} warning(s)", bad=problems > 0)

@@ -9,24 +9,24 @@ from time import monotonic
 import click
 
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import Look, looking, print_json, run
-from .tables import say
+from .options import QueryOptions, print_json, query_options, run
+from .tables import print_line
 
 POLL = 0.1
 """Seconds between checks whether the node has left."""
 
 
 @click.command()
-@looking
+@query_options
 @click.argument("wanted", metavar="NODE")
 @click.option(
     "--wait",
     type=click.FloatRange(min=0),
     default=60.0,
     show_default=True,
-    help="Seconds to wait until the node has gone; 0 returns at once.",
+    help="Seconds to wait for the node to leave; 0 returns immediately.",
 )
-def drain(look: Look, wanted: str, wait: float) -> None:
+def drain(options: QueryOptions, wanted: str, wait: float) -> None:
     """Make a node hand over its actors and leave the cluster.
 
     NODE is a node id, a unique prefix of an id, or an address.
@@ -35,17 +35,17 @@ def drain(look: Look, wanted: str, wait: float) -> None:
     """
 
     async def tell() -> Answer:
-        inquiry = look.inquiry()
-        member = await chosen(inquiry, wanted)
+        inquiry = options.inquiry()
+        member = await find_member(inquiry, wanted)
         await inquiry.ask(member["address"], "leave", node=member["id"])
         return member | {"gone": await _gone(inquiry, member, wait)}
 
     found = run(tell())
-    if look.as_json:
+    if options.as_json:
         print_json({"node": found["id"], "address": found["address"], "gone": found["gone"]})
     else:
         state = "has left" if found["gone"] else "is leaving; `ringcast members` shows when it has left"
-        say(f"node {found['id']} ({found['address']}) {state}", bad=bool(wait) and not found["gone"])
+        print_line(f"node {found['id']} ({found['address']}) {state}", bad=bool(wait) and not found["gone"])
     if wait and not found["gone"]:
         sys.exit(1)
 
@@ -64,10 +64,10 @@ async def _gone(inquiry: Inquiry, member: Answer, wait: float) -> bool:
 
 
 @click.command()
-@looking
+@query_options
 @click.argument("wanted", metavar="NODE")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-def dissolve(look: Look, wanted: str, yes: bool) -> None:
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+def dissolve(options: QueryOptions, wanted: str, yes: bool) -> None:
     """Force a node to abandon a lost quorum (unsafe).
 
     Use this only when so many members were lost at once that a majority can never respond again. The node discards its
@@ -76,8 +76,8 @@ def dissolve(look: Look, wanted: str, yes: bool) -> None:
 
     NODE is a node id, a unique prefix of an id, or an address.
     """
-    inquiry = look.inquiry()
-    member = run(chosen(inquiry, wanted))
+    inquiry = options.inquiry()
+    member = run(find_member(inquiry, wanted))
     if not yes:
         click.confirm(
             f"Node {member['id']} ({member['address']}) will forget its view and act without the missing members. "
@@ -86,13 +86,13 @@ def dissolve(look: Look, wanted: str, yes: bool) -> None:
             err=True,
         )
     run(inquiry.ask(member["address"], "dissolve", node=member["id"]))
-    if look.as_json:
+    if options.as_json:
         print_json({"node": member["id"], "address": member["address"]})
     else:
-        say(f"node {member['id']} ({member['address']}) starts over; `ringcast status` shows what comes of it")
+        print_line(f"node {member['id']} ({member['address']}) starts over; `ringcast status` shows the result")
 
 
-async def chosen(inquiry: Inquiry, wanted: str) -> Answer:
+async def find_member(inquiry: Inquiry, wanted: str) -> Answer:
     """Return the member with the given address or id prefix.
 
     Raises:
@@ -103,4 +103,4 @@ async def chosen(inquiry: Inquiry, wanted: str) -> Answer:
     if len(fitting) == 1:
         return fitting[0]
     known = ", ".join(f"{one['id']} ({one['address']})" for one in fitting or members.values())
-    raise NoAnswerError(f"{'no' if not fitting else 'more than one'} member is meant by {wanted!r}; there are {known}")
+    raise NoAnswerError(f"{'no' if not fitting else 'more than one'} member matches {wanted!r}; members: {known}")

@@ -18,18 +18,18 @@ from ...security.secret import take_secret
 from ...security.variables import variable
 from ..logs.setup import set_up_logs
 
-__all__ = ["as_found", "settle"]
+__all__ = ["normalise_environment", "original_environment"]
 
-_FOUND = "ringcast.environment"
+_ORIGINAL = "ringcast.environment"
 
 
-def settle(context: click.Context) -> None:
-    """Normalise the variables, and save the originals for `as_found`.
+def normalise_environment(context: click.Context) -> None:
+    """Normalise the variables, and save the originals for `original_environment`.
 
     Raises:
         UsageError: If ``RINGCAST_SECRET`` is set and ``RINGCAST_LOG`` is not a log level.
     """
-    context.meta[_FOUND] = dict(os.environ)
+    context.meta[_ORIGINAL] = dict(os.environ)
     if "RINGCAST_SECRET" in os.environ:
         try:
             set_up_logs()  # `take_secret` logs a warning
@@ -45,8 +45,8 @@ def settle(context: click.Context) -> None:
             os.environ[name] = value
 
 
-def as_found() -> Mapping[str, str]:
+def original_environment() -> Mapping[str, str]:
     """Return the environment as it was before normalisation, including ``RINGCAST_SECRET``."""
     context = click.get_current_context(silent=True)
-    found = None if context is None else context.meta.get(_FOUND)
+    found = None if context is None else context.meta.get(_ORIGINAL)
     return os.environ if found is None else cast("Mapping[str, str]", found)

@@ -26,7 +26,7 @@ from ..transport.frames import PROTOCOL
 from .announcements import Announced, announcements
 from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
-from .probes import Datagrams, Examined, Unfit, examine, try_datagrams
+from .probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
 
 __all__ = ["Finding", "Level", "findings"]
 
@@ -131,7 +131,7 @@ async def findings(
             Finding(
                 Level.PROBLEM,
                 "nodes",
-                "there is none to examine: nobody announces itself with this secret and cluster",
+                "there is none to examine: no node announces itself with this secret and cluster",
                 "start one with `ringcast up`, or name one: ringcast doctor --node HOST:PORT",
             )
         )
@@ -151,9 +151,9 @@ async def _listen(usable: Sequence[str], seconds: float) -> list[Announced]:
 
 async def _examine(
     trust: Trust, addresses: Sequence[str], limit: float
-) -> dict[str, tuple[Examined | Unfit, Datagrams | str | None]]:
+) -> dict[str, tuple[Examined | ProbeFailure, Datagrams | str | None]]:
     """Examine the addresses, then every other member that the examined nodes report."""
-    seen: dict[str, tuple[Examined | Unfit, Datagrams | str | None]] = {}
+    seen: dict[str, tuple[Examined | ProbeFailure, Datagrams | str | None]] = {}
     while new := [address for address in addresses if address not in seen]:
         each = await asyncio.gather(*(_examine_one(trust, address, limit) for address in new))
         seen.update(zip(new, each, strict=True))
@@ -164,9 +164,11 @@ async def _examine(
     return seen
 
 
-async def _examine_one(trust: Trust, address: str, limit: float) -> tuple[Examined | Unfit, Datagrams | str | None]:
+async def _examine_one(
+    trust: Trust, address: str, limit: float
+) -> tuple[Examined | ProbeFailure, Datagrams | str | None]:
     what = await examine(trust, address, limit)
-    if isinstance(what, Unfit):
+    if isinstance(what, ProbeFailure):
         return what, None
     try:
         return what, await try_datagrams(trust, address, what.status, limit)
@@ -182,7 +184,9 @@ def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
     for name in sorted(name for name in environment if name.startswith("RINGCAST_")):
         about = f"variable {name}"
         if name not in KNOWN:
-            yield Finding(Level.WARNING, about, "is set, and means nothing", f"there are {', '.join(sorted(KNOWN))}")
+            yield Finding(
+                Level.WARNING, about, "is not a ringcast variable", f"known variables: {', '.join(sorted(KNOWN))}"
+            )
         elif name == "RINGCAST_SECRET":
             yield Finding(
                 Level.WARNING,
@@ -208,8 +212,8 @@ def about_secret(trust: Trust) -> Finding:
     return Finding(
         Level.OK,
         about,
-        f"{keys}, of the secret that was made for this user; {this}",
-        "nodes listen beyond this machine with a secret that you give them: `ringcast secret new FILE`, copied to each",
+        f"{keys}, from the secret that was made for this user; {this}",
+        "to run nodes on several machines, create a secret with `ringcast secret new FILE` and copy it to each",
     )
 
 
@@ -218,20 +222,20 @@ def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[In
     for interface, reason in tried.items():
         about = f"interface {interface.name} ({interface.address})"
         if reason is None:
-            yield Finding(Level.OK, about, "multicast works: an own question came back")
+            yield Finding(Level.OK, about, "multicast works: the test query looped back")
         else:
             yield Finding(
                 Level.WARNING,
                 about,
                 f"no multicast: {reason}",
-                "zeroconf finds nobody over this interface; is it up, and does a firewall drop UDP port 5353? "
+                "zeroconf cannot discover nodes on this interface; is it up, and does a firewall drop UDP port 5353? "
                 "Otherwise name some nodes: --seed HOST:PORT, or --dns",
             )
     if all(is_loopback(interface.address) for interface in known):
         yield Finding(
             Level.WARNING,
             "interfaces",
-            "there is none but the loopback: no other machine can be reached",
+            "only the loopback exists: no other machine can be reached",
             "connect this machine, or this container, to a network",
         )
 
@@ -252,7 +256,7 @@ def about_announcements(announced: Collection[Announced], tags: Collection[str],
             Level.WARNING,
             "announcements",
             "no node announces itself with this secret and cluster",
-            "on machines of one network segment each node must hear the others; else name some with --seed or --dns",
+            "zeroconf works within one network segment only; otherwise name some nodes with --seed or --dns",
         )
     for tag, addresses in sorted(others.items()):
         yield Finding(
@@ -266,11 +270,11 @@ def about_announcements(announced: Collection[Announced], tags: Collection[str],
 
 
 def about_node(
-    trust: Trust, address: str, what: Examined | Unfit, datagrams: Datagrams | str | None
+    trust: Trust, address: str, what: Examined | ProbeFailure, datagrams: Datagrams | str | None
 ) -> Iterator[Finding]:
     """Report on one node, listing problems in the order in which they must be fixed."""
     about = f"node {address}"
-    if isinstance(what, Unfit):
+    if isinstance(what, ProbeFailure):
         yield Finding(Level.PROBLEM, about, what.found, what.todo)
         return
     status = what.status
@@ -280,7 +284,7 @@ def about_node(
         yield Finding(Level.OK, about, "TCP and TLS work: it has this secret and cluster")
     else:
         awaited = status.get("waits_for")
-        state = f"waits for {awaited}" if awaited else "it joins, or leaves"
+        state = f"waits for {awaited}" if awaited else "it is joining or leaving"
         yield Finding(Level.WARNING, about, f"answers, and is not ready: {state}", "look again in a moment")
     yield from _about_datagrams(about, datagrams)
     yield from _about_clock(about, what.skew)
@@ -293,7 +297,7 @@ def _about_datagrams(about: str, datagrams: Datagrams | str | None) -> Iterator[
     if datagrams is None:
         return
     if isinstance(datagrams, str):
-        yield Finding(Level.WARNING, about, f"UDP could not be tried: {datagrams}", "try again")
+        yield Finding(Level.WARNING, about, f"UDP could not be tested: {datagrams}", "try again")
     elif datagrams.there and datagrams.back:
         yield Finding(Level.OK, about, "UDP works, there and back")
     else:
@@ -313,7 +317,7 @@ def _about_clock(about: str, skew: float) -> Iterator[Finding]:
     found = f"its clock is {size:.1f} s {way} this machine's"
     todo = "set the clocks of both machines (NTP)"
     if not math.isfinite(size) or size > SKEW_FAILS:
-        yield Finding(Level.PROBLEM, about, f"{found}: certificates are refused for that", todo)
+        yield Finding(Level.PROBLEM, about, f"{found}: certificates are refused at this clock skew", todo)
     elif size > SKEW_WARNS:
         yield Finding(Level.WARNING, about, f"{found}; over an hour certificates are refused", todo)
     else:
@@ -344,13 +348,13 @@ def _about_versions(about: str, versions: Mapping[str, object]) -> Iterator[Find
     theirs, python = str(versions["ringcast"]), str(versions["python"])
     if theirs != ringcast.__version__:
         what = f"it runs ringcast {theirs}, and this side {ringcast.__version__}"
-        yield Finding(Level.WARNING, about, what, "run the same version everywhere, once an upgrade is through")
+        yield Finding(Level.WARNING, about, what, "run the same version everywhere, once the upgrade is complete")
     if python.split(".")[:2] != platform.python_version().split(".")[:2]:
         yield Finding(
             Level.WARNING,
             about,
             f"it runs Python {python}, and this side {platform.python_version()}",
-            "what is pickled between the two may not be read: use one minor version",
+            "pickled values may be incompatible: use one minor version",
         )
 
 
@@ -362,7 +366,7 @@ def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding
         yield Finding(
             Level.PROBLEM,
             about,
-            f"it tells others to dial {status['address']}, which is each machine's own",
+            f"it tells others to dial {status['address']}, which is a loopback address",
             "give it --advertise HOST:PORT, with the address by which others reach it",
         )
     else:
@@ -374,10 +378,10 @@ def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding
         )
 
 
-def about_views(told: Mapping[str, Answer]) -> Iterator[Finding]:
+def about_views(replies: Mapping[str, Answer]) -> Iterator[Finding]:
     """Report whether the responding nodes agree on the membership."""
     views: dict[str, list[str]] = {}
-    for status in {status["id"]: status for status in told.values()}.values():
+    for status in {status["id"]: status for status in replies.values()}.values():
         members = ", ".join(sorted(member["id"] for member in status["members"]))
         views.setdefault(f"{status['view']['lineage']}/{status['view']['number']} ({members})", []).append(status["id"])
     if len(views) == 1:
@@ -388,13 +392,13 @@ def about_views(told: Mapping[str, Answer]) -> Iterator[Finding]:
             Level.PROBLEM,
             "views",
             f"the nodes do not agree on who is in the cluster: {each}",
-            "look again in a moment; if it stays, the findings above say what keeps them apart",
+            "look again in a moment; if this persists, see the findings above for the cause",
         )
 
 
 def _texts(values: object) -> Iterator[str]:
     if not isinstance(values, Iterable):
-        raise ConfigError(f"a node has answered {values!r}, where a list belongs")
+        raise ConfigError(f"a node has answered {values!r}, where a list was expected")
     for value in values:  # pyright: ignore[reportUnknownVariableType]
         yield str(value)  # pyright: ignore[reportUnknownArgumentType]
 

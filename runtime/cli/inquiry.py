@@ -21,7 +21,7 @@ from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from ..node.control import framed, opened
 from ..transport.frames import HEAD
-from .announcements import heard
+from .announcements import discover_local
 
 MAX_ANSWER = 64 << 20
 
@@ -49,11 +49,11 @@ async def ask(
     """
     try:
         async with asyncio.timeout(limit):
-            answer = await converse(trust, address, request, expected)
+            answer = await exchange(trust, address, request, expected)
     except TimeoutError:
         raise NoAnswerError(f"no answer within {limit:g} s: the node hangs, or is stopped") from None
     except asyncio.IncompleteReadError:
-        raise NoAnswerError("closed the connection: it is no ringcast node, or is just leaving") from None
+        raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
     except HandshakeRefused as error:
         raise NoAnswerError(str(error)) from None
     except (ssl.SSLError, ConnectionAbortedError) as error:
@@ -61,13 +61,13 @@ async def ask(
     except OSError as error:
         raise NoAnswerError(f"cannot be reached ({error.strerror or error})") from None
     except ValueError as error:
-        raise NoAnswerError(f"answers what no ringcast node does ({error})") from None
+        raise NoAnswerError(f"sent a reply that is not valid for a ringcast node ({error})") from None
     if "error" in answer:
         raise NoAnswerError(str(answer["error"]))
     return answer
 
 
-async def converse(trust: Trust, address: str, request: Mapping[str, Any], expected: str | None = None) -> Answer:
+async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expected: str | None = None) -> Answer:
     """Send a request like `ask`, but without a timeout and without translating errors.
 
     Raises:
@@ -134,12 +134,12 @@ class Inquiry:
         request = {"what": what, **details}
         asked = (ask(self._trust, who["address"], self._limit, request, who["id"]) for who in members.values())
         answers = await asyncio.gather(*asked, return_exceptions=True)
-        told: list[tuple[Answer, Answer | NoAnswerError]] = []
+        replies: list[tuple[Answer, Answer | NoAnswerError]] = []
         for member, answer in zip(members.values(), answers, strict=True):
             if not isinstance(answer, dict | NoAnswerError):
                 raise answer
-            told.append((member, answer))
-        return told
+            replies.append((member, answer))
+        return replies
 
     async def locate(self, wanted: str, kind: str, key: str) -> Answer:
         """Return the owner of an actor, and whether the actor is active there.
@@ -170,7 +170,7 @@ class Inquiry:
 
     async def _found(self) -> list[Answer]:
         try:
-            addresses = await heard(self._trust.tags)
+            addresses = await discover_local(self._trust.tags)
         except OSError as error:
             raise NoAnswerError(
                 f"no multicast on this machine ({error}), so no node can be found: name one with --node host:port"

@@ -72,7 +72,7 @@ async def multicast_fails(address: str, limit: float = ECHO) -> str | None:
                                 return None
         except OSError as error:
             return error.strerror or str(error)
-    return f"a question that was sent to {GROUP} there did not come back"
+    return f"a test query sent to {GROUP} did not come back"
 
 
 def _listener(address: str) -> socket.socket:

@@ -25,7 +25,7 @@ Option = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class QueryOptions:
     """The parsed options of a command that queries a cluster.
 
     Attributes:
@@ -61,16 +61,16 @@ class Look:
         return Inquiry(self.trust(), self.node, self.timeout)
 
 
-def looking(command: Callable[Concatenate[Look, P], R]) -> Callable[..., R]:
-    """Add ``--node`` and the other shared options to a command, which receives them as `Look`."""
-    return NODE(looking_around(command))
+def query_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
+    """Add ``--node`` and the other shared options to a command, which receives them as `QueryOptions`."""
+    return NODE(cluster_options(command))
 
 
-def looking_around(command: Callable[Concatenate[Look, P], R]) -> Callable[..., R]:
-    """Add the shared options except ``--node`` to a command, which receives them as `Look`."""
+def cluster_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
+    """Add the shared options except ``--node`` to a command, which receives them as `QueryOptions`."""
 
     @functools.wraps(command)
-    def taking(
+    def wrapper(
         *args: Any,
         cluster: str,
         timeout: float,
@@ -79,17 +79,17 @@ def looking_around(command: Callable[Concatenate[Look, P], R]) -> Callable[..., 
         tls_ca: str | None,
         tls_cert: str | None,
         tls_key: str | None,
-        in_clear: bool,
+        no_tls: bool,
         node: str | None = None,
         **rest: Any,
     ) -> R:
         tls = certificates(tls_ca, tls_cert, tls_key)
-        if in_clear and tls is not None:
-            raise click.UsageError("--no-tls goes without certificates")
-        return command(Look(node, cluster, timeout, as_json, secret, False if in_clear else tls), *args, **rest)
+        if no_tls and tls is not None:
+            raise click.UsageError("--no-tls cannot be combined with certificates")
+        return command(QueryOptions(node, cluster, timeout, as_json, secret, False if no_tls else tls), *args, **rest)
 
-    decorated: Callable[..., R] = taking
-    for option in reversed((CLUSTER, SECRET, TLS_CA, TLS_CERT, TLS_KEY, IN_CLEAR, TIMEOUT, AS_JSON)):
+    decorated: Callable[..., R] = wrapper
+    for option in reversed((CLUSTER, SECRET, TLS_CA, TLS_CERT, TLS_KEY, NO_TLS, TIMEOUT, AS_JSON)):
         decorated = option(decorated)
     return decorated
 
@@ -141,31 +141,38 @@ def _tls(name: str, what: str) -> Option:
     return click.option(f"--tls-{name}", metavar="FILE", envvar=variable, show_envvar=True, help=what)
 
 
-NODE: Option = click.option("--node", metavar="HOST:PORT", callback=checked_address, help="Ask this node.")
+NODE: Option = click.option(
+    "--node",
+    metavar="HOST:PORT",
+    callback=checked_address,
+    help="Connect through this node.  [default: discover a node on this machine]",
+)
 CLUSTER: Option = click.option(
     "--cluster",
     envvar="RINGCAST_CLUSTER",
     show_envvar=True,
     default="default",
     show_default=True,
-    help="The cluster's name. Without --node, one of its nodes on this machine is found.",
+    help="Name of the cluster.",
 )
 SECRET: Option = click.option(
     "--secret",
     metavar="FILE",
     envvar="RINGCAST_SECRET_FILE",
     show_envvar=True,
-    help="The cluster's secret, or a credential.  [default: this user's own]",
+    help="File with the cluster secret or a node credential.  [default: the current user's local secret]",
 )
-TLS_CA = _tls("ca", "Authorities of your own that are believed.")
-TLS_CERT = _tls("cert", "A certificate that one of them has signed.")
-TLS_KEY = _tls("key", "The certificate's private key.")
-IN_CLEAR: Option = click.option("--no-tls", "in_clear", is_flag=True, help="Ask nodes with tls=False, on this machine.")
+TLS_CA = _tls("ca", "PEM file with the CA certificates to trust. Requires --tls-cert and --tls-key.")
+TLS_CERT = _tls("cert", "PEM file with the certificate to present, signed by a CA in --tls-ca.")
+TLS_KEY = _tls("key", "PEM file with the private key for --tls-cert.")
+NO_TLS: Option = click.option(
+    "--no-tls", "no_tls", is_flag=True, help="Connect without TLS, to local nodes started with tls=False."
+)
 TIMEOUT: Option = click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
     default=2.0,
     show_default=True,
-    help="Seconds for each node to answer.",
+    help="Seconds to wait for each node's reply.",
 )
-AS_JSON: Option = click.option("--json", "as_json", is_flag=True, help="One JSON document instead of a table.")
+AS_JSON: Option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")

@@ -25,20 +25,20 @@ from ...security.channels import ALPN, CONTROL
 from ...security.identity import Identity, identity_of
 from ...security.streams import dialled
 from ...security.trust import Trust, explained
-from .inquiry import Answer, converse
+from .inquiry import Answer, exchange
 
-__all__ = ["Datagrams", "Examined", "Unfit", "examine", "try_datagrams"]
+__all__ = ["Datagrams", "Examined", "ProbeFailure", "examine", "try_datagrams"]
 
 KNOCKS = 3
 """Datagrams per round, because a single one may be lost."""
 ROUNDS = 3
-_PATIENCE = 0.3
+_DATAGRAM_TIMEOUT = 0.3
 """Seconds for datagrams to arrive."""
-_SILENT_OPEN = "the port is open, and nothing is said there: the node hangs, or it is another program"
+_SILENT_OPEN = "the port is open but does not answer: the node hangs, or it is another program"
 
 
 @dataclass(frozen=True, slots=True)
-class Unfit:
+class ProbeFailure:
     """The reason why no node of this cluster answers at an address, and the suggested fix."""
 
     found: str
@@ -66,7 +66,9 @@ class Examined:
     skew: float
 
 
-async def examine(trust: Trust, address: str, limit: float, clock: Callable[[], float] = time.time) -> Examined | Unfit:
+async def examine(
+    trust: Trust, address: str, limit: float, clock: Callable[[], float] = time.time
+) -> Examined | ProbeFailure:
     """Request the status of the node at an address, or diagnose why the request fails.
 
     Args:
@@ -75,88 +77,96 @@ async def examine(trust: Trust, address: str, limit: float, clock: Callable[[], 
         limit: Timeout in seconds for each step.
         clock: Returns the Unix time in seconds.
     """
-    unfit = await _unreachable(address, limit)
-    if unfit is not None:
-        return unfit
+    failure = await _unreachable(address, limit)
+    if failure is not None:
+        return failure
     before = clock()
     try:
         async with asyncio.timeout(limit):
-            status = await converse(trust, address, {"what": "status"})
+            status = await exchange(trust, address, {"what": "status"})
     except (OSError, HandshakeRefused, EOFError, ValueError, TimeoutError) as error:
         return await _refused(trust, address, limit, error)
     after = clock()
     if "error" in status:
-        return Unfit(f"the node refuses: {status['error']}", "give the right --cluster, and the secret of its nodes")
+        return ProbeFailure(
+            f"the node refuses: {status['error']}", "give the right --cluster, and the secret of its nodes"
+        )
     return Examined(status, status["time"] - (before + after) / 2)
 
 
-async def _unreachable(address: str, limit: float) -> Unfit | None:
+async def _unreachable(address: str, limit: float) -> ProbeFailure | None:
     try:
         async with asyncio.timeout(limit):
             _, writer = await asyncio.open_connection(*split_address(address))
     except ConnectionRefusedError:
-        return Unfit(
+        return ProbeFailure(
             "the machine refuses connections to this port: no node listens there",
             "compare the port with what `ringcast up` says on that machine; a node that listens on 127.0.0.1 is not "
             "seen from others: give it --listen 0.0.0.0:PORT and --secret",
         )
     except TimeoutError:
-        return Unfit(
+        return ProbeFailure(
             f"no answer to a TCP connection within {limit:g} s",
             "is the machine on, and the address right? A firewall that drops packets looks like this: open the port "
             "for TCP and UDP",
         )
     except socket.gaierror as error:
-        return Unfit(f"the name cannot be resolved: {error.strerror}", "correct the name, or use an IP address")
+        return ProbeFailure(f"the name cannot be resolved: {error.strerror}", "correct the name, or use an IP address")
     except OSError as error:
-        return Unfit(f"cannot be reached: {error.strerror or error}", "is there a route from this machine to that one?")
+        return ProbeFailure(
+            f"cannot be reached: {error.strerror or error}", "is there a route from this machine to that one?"
+        )
     writer.close()
     with contextlib.suppress(OSError):
         await writer.wait_closed()
     return None
 
 
-async def _refused(trust: Trust, address: str, limit: float, error: Exception) -> Unfit:
+async def _refused(trust: Trust, address: str, limit: float, error: Exception) -> ProbeFailure:
     """Diagnose a failed status request, given that TCP works."""
     clocks = "set the clocks of both machines (NTP)"
     match error:
         case HandshakeRefused():
-            return Unfit(str(error), "nodes of different clusters do not see each other; --cluster names it")
+            return ProbeFailure(str(error), "nodes of different clusters do not see each other; --cluster names it")
         case ssl.SSLCertVerificationError() if error.verify_code in (9, 10):
-            return Unfit(explained(error), f"{clocks}; a credential that has ended is issued anew")
+            return ProbeFailure(explained(error), f"{clocks}; reissue the credential if it has expired")
         case ssl.SSLCertVerificationError():
-            return Unfit(f"{explained(error)}{await _said_of_itself(trust, address, limit)}", _other_secret(trust))
+            return ProbeFailure(
+                f"{explained(error)}{await _claimed_identity(trust, address, limit)}", _other_secret(trust)
+            )
         case ssl.SSLError() if "EXPIRED" in str(error):
-            return Unfit(explained(error), f"{clocks}; a credential that has ended is issued anew")
+            return ProbeFailure(explained(error), f"{clocks}; reissue the credential if it has expired")
         case ssl.SSLError() if "BAD_CERTIFICATE" in str(error):
-            return Unfit(
-                f"{explained(error)}: this machine's clock may be ahead of its by more than an hour",
-                f"{clocks}; what the node's log says is the whole reason",
+            return ProbeFailure(
+                f"{explained(error)}: this machine's clock may be ahead of the node's by more than an hour",
+                f"{clocks}; the node's log has the exact reason",
             )
         case ssl.SSLError() if "UNKNOWN_CA" in str(error):
-            return Unfit(
+            return ProbeFailure(
                 f"it does not accept the key {trust.signing} with which this side signs",
                 "copy the secret's file of this machine to that one, or the other way; `ringcast secret show` on both "
-                "tells which has which keys",
+                "lists their keys",
             )
         case TimeoutError():
-            return Unfit(_SILENT_OPEN, "look at what runs there; `ringcast up` says which port is the node's")
+            return ProbeFailure(
+                _SILENT_OPEN, "check which program uses the port; `ringcast up` says which port is the node's"
+            )
         case _:
-            what = explained(error) if isinstance(error, OSError) else "it answers what no ringcast node does"
-            return Unfit(
-                f"TCP works, but it is no node that speaks TLS: {what}",
-                "look at what runs there; if it is a node with tls=False, ask with --no-tls",
+            what = explained(error) if isinstance(error, OSError) else "its reply is not valid for a ringcast node"
+            return ProbeFailure(
+                f"TCP works, but the peer is not a node that speaks TLS: {what}",
+                "check which program uses the port; if it is a node with tls=False, ask with --no-tls",
             )
 
 
 def _other_secret(trust: Trust) -> str:
     return (
         f"give both the same secret: copy the file to the other machine. Here {', '.join(trust.accepted)} "
-        "is accepted; `ringcast secret show` tells it there"
+        "is accepted; `ringcast secret show` lists the keys there"
     )
 
 
-async def _said_of_itself(trust: Trust, address: str, limit: float) -> str:
+async def _claimed_identity(trust: Trust, address: str, limit: float) -> str:
     """Describe the identity in the peer's certificate. The identity is not verified and is for display only."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -196,36 +206,36 @@ async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float
     family, *_, where = (await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM))[0]
     me = next((member for member in status["members"] if member["id"] == status["id"]), None)
     if me is None:
-        raise ValueError("it is no member of its own view")
+        raise ValueError("the node is missing from its own view")
     token = os.urandom(TOKEN_BYTES)
     seal = Seal(trust.gossip_keys, start_of(time.time_ns() // 1_000_000, os.urandom(START_RANDOM_BYTES)))
     there = back = False
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         sock.bind(("", 0))
-        hearing = asyncio.create_task(_heard(sock, seal, token))
+        receiving = asyncio.create_task(_receive_probe(sock, seal, token))
         try:
             for _ in range(ROUNDS):
                 for _ in range(KNOCKS):
                     with contextlib.suppress(OSError):  # a failed send counts as a lost datagram
                         sock.sendto(seal.seal(knock(token), status["id"], me["incarnation"]), where)
-                await asyncio.sleep(_PATIENCE / ROUNDS)
+                await asyncio.sleep(_DATAGRAM_TIMEOUT / ROUNDS)
                 async with asyncio.timeout(limit):
                     request = {"what": "knock", "token": token, "port": sock.getsockname()[1], "times": KNOCKS}
-                    answer = await converse(trust, address, request, status["id"])
+                    answer = await exchange(trust, address, request, status["id"])
                 if "error" in answer:
                     raise ValueError(str(answer["error"]))
                 there = there or bool(answer["heard"])
-                back = bool((await asyncio.wait({hearing}, timeout=_PATIENCE))[0])
+                back = bool((await asyncio.wait({receiving}, timeout=_DATAGRAM_TIMEOUT))[0])
                 if there and back:
                     break
         finally:
-            hearing.cancel()
-            await asyncio.wait({hearing})
+            receiving.cancel()
+            await asyncio.wait({receiving})
     return Datagrams(there, back)
 
 
-async def _heard(sock: socket.socket, seal: Seal, token: bytes) -> None:
+async def _receive_probe(sock: socket.socket, seal: Seal, token: bytes) -> None:
     """Wait for the node's probe datagram."""
     loop = asyncio.get_running_loop()
     while True:

@@ -72,7 +72,7 @@ def changed(secret: Secret, now: float) -> Secret:
             return Secret((secret.signing,))
 
 
-def behind(secret: Secret, told: Iterable[tuple[Mapping[str, Any], Answer | NoAnswerError]]) -> list[Behind]:
+def behind(secret: Secret, replies: Iterable[tuple[Mapping[str, Any], Answer | NoAnswerError]]) -> list[Behind]:
     """Return the nodes that have not applied the last step.
 
     Args:
@@ -80,7 +80,7 @@ def behind(secret: Secret, told: Iterable[tuple[Mapping[str, Any], Answer | NoAn
         told: Each member with its answer to ``status``.
     """
     found: list[Behind] = []
-    for member, answer in told:
+    for member, answer in replies:
         reason = _reason(secret, answer)
         if reason is not None:
             found.append(Behind(member["id"], member["address"], reason))

@@ -28,11 +28,11 @@ from ...security.trust import Trust
 from ...security.variables import variable
 from ..logs.printable import on_lines
 from ..logs.setup import set_up_logs
-from .environment import as_found
+from .environment import original_environment
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import AS_JSON, CLUSTER, SECRET, Look, looking, print_json, run
+from .options import AS_JSON, CLUSTER, SECRET, QueryOptions, print_json, query_options, run
 from .rotation import Behind, Step, behind, changed, newest, next_step, replace_secret
-from .tables import say, show
+from .tables import print_line, show
 
 POLL = 0.5
 """Seconds between checks whether all nodes have applied a rotation step."""
@@ -47,12 +47,14 @@ def _duration(context: click.Context, option: click.Parameter, value: str) -> fl
     match = re.fullmatch(r"(\d{1,9})([smhd])", value)
     seconds = float(match[1]) * _UNITS[match[2]] if match else 0.0
     if not 0 < seconds <= _TTL_MAX:
-        raise click.BadParameter(f"{value!r} is no time such as 30m, 24h or 7d, at most ten years", context, option)
+        raise click.BadParameter(
+            f"{value!r} is not a duration such as 30m, 24h or 7d, at most ten years", context, option
+        )
     return seconds
 
 
 @contextmanager
-def _refusing() -> Iterator[None]:
+def _as_click_errors() -> Iterator[None]:
     """Turn file and configuration errors into a message and exit code 1."""
     try:
         yield
@@ -69,8 +71,8 @@ def _file(given: str | None) -> Path:
     if named:
         path = path_of(named)
         return path if holds_secret(str(path)) else path.resolve()  # `read_private` rejects a secret given as a path
-    if variable("RINGCAST_SECRET", as_found()) is not None:
-        raise ConfigError("the secret stands in RINGCAST_SECRET and not in a file: name the FILE")
+    if variable("RINGCAST_SECRET", original_environment()) is not None:
+        raise ConfigError("the secret comes from RINGCAST_SECRET, not from a file: name the FILE")
     return (user_data() / "secret").resolve()
 
 
@@ -91,10 +93,12 @@ def new(file: str | None) -> None:
         click.echo(key.line())
         return
     path = Path(file).expanduser()
-    with _refusing():
+    with _as_click_errors():
         if not create_private(path, Secret((key,)).render()):
-            raise ConfigError(f"{path} is there already; `ringcast secret rotate {path}` changes its key")
-    say(f"{path} holds the new key {key.id}. Copy it to all machines of the cluster, readable for the nodes' user only")
+            raise ConfigError(f"{path} already exists; `ringcast secret rotate {path}` changes its key")
+    print_line(
+        f"{path} holds the new key {key.id}. Copy it to all machines of the cluster, readable for the nodes' user only"
+    )
 
 
 @secret.command("show")
@@ -106,7 +110,7 @@ def show_(file: str | None, as_json: bool) -> None:
     The keys themselves are never printed. FILE defaults to the file that a node would read: RINGCAST_SECRET_FILE, or
     the current user's local secret.
     """
-    with _refusing():
+    with _as_click_errors():
         path = _file(file)
         data = read_private(path, "the file")
         if is_credential(data):
@@ -115,7 +119,7 @@ def show_(file: str | None, as_json: bool) -> None:
                 print_json({"file": str(path)} | document)
             else:
                 for name, value in document.items():
-                    say(f"{name.replace('_', ' ')}: {value if isinstance(value, str) else ', '.join(value)}")
+                    print_line(f"{name.replace('_', ' ')}: {value if isinstance(value, str) else ', '.join(value)}")
             return
         keys = Secret.parse(data, f"the secret {path}").keys
     if as_json:
@@ -154,15 +158,25 @@ def _age(made: int) -> str:
 
 
 @secret.command("issue")
-@click.option("--role", type=click.Choice([CLIENT, NODE]), required=True, help="What it is for.")
-@click.option("--name", required=True, help="Its holder's name, for logs and rules.")
 @click.option(
-    "--allow", multiple=True, metavar="'CLASS.METHOD'", help="What it may call, such as 'Cart.*'. May be repeated."
+    "--role", type=click.Choice([CLIENT, NODE]), required=True, help="Whether the holder is a client or a node."
 )
-@click.option("--ttl", callback=_duration, default="24h", show_default=True, help="How long it is valid, such as 7d.")
+@click.option("--name", required=True, help="Name of the holder, used in logs and authorization rules.")
+@click.option(
+    "--allow",
+    multiple=True,
+    metavar="'CLASS.METHOD'",
+    help="Allow only calls that match this pattern, such as 'Cart.*'. May be repeated.",
+)
+@click.option("--ttl", callback=_duration, default="24h", show_default=True, help="Lifetime, such as 30m, 24h or 7d.")
 @CLUSTER
 @SECRET
-@click.option("--out", metavar="FILE", required=True, help="Where to write it; one of the same name is renewed.")
+@click.option(
+    "--out",
+    metavar="FILE",
+    required=True,
+    help="File to write. An existing credential with the same role, name and cluster is renewed.",
+)
 def issue_(
     role: Role, name: str, allow: tuple[str, ...], ttl: float, cluster: str, secret: str | None, out: str
 ) -> None:
@@ -170,21 +184,21 @@ def issue_(
 
     A credential lets its holder connect to the cluster without having the cluster secret.
     """
-    with _refusing():
+    with _as_click_errors():
         source, target = _file(secret), Path(out).expanduser()
         data = read_private(source, "the cluster secret")
         if is_credential(data):
-            raise ConfigError(f"{source} is a credential itself: only who has the secret can issue one")
+            raise ConfigError(f"{source} is a credential itself: issuing requires the cluster secret")
         held = Secret.parse(data, f"the secret {source}")
         renewed = _renewed(target, role, name, cluster)
         made = issue(held, cluster, role, name, now=time.time(), ttl=ttl, allow=allow or None, renewed=renewed)
         if renewed is not None:
             write_private(target, made.render())
         elif not create_private(target, made.render()):
-            raise ConfigError(f"{target} was just made by somebody else")
+            raise ConfigError(f"{target} was just created by another process")
     what = made.identity
     may = _allowed(what.allow, role)
-    say(
+    print_line(
         f"{target}: {what}, {'renewed ' if renewed else ''}until {_when(made.until)}, signed by key {held.signing.id}; "
         f"it may call {', '.join(may) if isinstance(may, list) else may}"
     )
@@ -197,22 +211,22 @@ def _renewed(target: Path, role: Role, name: str, cluster: str) -> Credential | 
     old = Credential.read(target)
     who = old.identity
     if (who.role, who.name, who.cluster) != (role, name, cluster):
-        raise ConfigError(f"{target} is there already, and is the credential of {who}: name another file")
+        raise ConfigError(f"{target} already exists and is the credential of {who}: name another file")
     return old
 
 
 @secret.command()
 @click.argument("file", required=False)
-@click.option("--all", "walk", is_flag=True, help="Do all three steps, where all nodes share the file.")
+@click.option("--all", "all_steps", is_flag=True, help="Run all remaining steps. All nodes must read this same file.")
 @click.option(
     "--wait",
     type=click.FloatRange(min=0),
     default=60.0,
     show_default=True,
-    help="With --all: seconds for all nodes to catch up with each step.",
+    help="With --all: seconds to wait for all nodes to apply each step.",
 )
-@looking
-def rotate(look: Look, file: str | None, walk: bool, wait: float) -> None:
+@query_options
+def rotate(options: QueryOptions, file: str | None, all_steps: bool, wait: float) -> None:
     """Replace the cluster's key without downtime.
 
     Each run applies the next of three steps to the secret FILE: add a new key, promote it to signing key, drop the old
@@ -221,9 +235,9 @@ def rotate(look: Look, file: str | None, walk: bool, wait: float) -> None:
     Promote and drop are refused until every live node responds and has applied the previous step.
     """
     set_up_logs()
-    with _refusing():
-        rotation = _Rotation(look, _file(file or look.secret))
-        if not walk:
+    with _as_click_errors():
+        rotation = _Rotation(options, _file(file or options.secret))
+        if not all_steps:
             lagging = [] if next_step(rotation.secret) is Step.ADD else run(rotation.behind())
             if lagging:
                 rotation.refuse(lagging)
@@ -239,8 +253,8 @@ def rotate(look: Look, file: str | None, walk: bool, wait: float) -> None:
 class _Rotation:
     """One run of ``rotate``: the secret file, and the options for reaching its cluster."""
 
-    def __init__(self, look: Look, path: Path) -> None:
-        self.look = look
+    def __init__(self, options: QueryOptions, path: Path) -> None:
+        self.options = options
         self.path = path
         data = read_private(path, "the cluster secret")
         if is_credential(data):
@@ -254,7 +268,7 @@ class _Rotation:
         self.secret = Secret.read(self.path)
         key = newest(self.secret).id
         gone = ", ".join(key.id for key in old.keys if key not in self.secret.keys)
-        if self.look.as_json:
+        if self.options.as_json:
             accepts = [key.id for key in self.secret.keys]
             after = next_step(self.secret).value if step is not Step.DROP else None
             print_json(
@@ -267,23 +281,23 @@ class _Rotation:
             case Step.PROMOTE:
                 done = f"promoted the new key {key}, which signs from now on; the old one is still accepted"
             case Step.DROP:
-                done = f"dropped the old key {gone}; credentials that it has signed are worth nothing any more"
-        copy = f"copy {self.path} to all machines (nodes read it by themselves; issue nodes' credentials again)"
+                done = f"dropped the old key {gone}; credentials signed with it are no longer valid"
+        copy = f"copy {self.path} to all machines (nodes reload it automatically; reissue node credentials)"
         then = "" if step is Step.DROP else f", then call `ringcast secret rotate {self.path}` to "
-        say(f"{done}. Next: {copy}{then}{'' if step is Step.DROP else next_step(self.secret).value}")
+        print_line(f"{done}. Next: {copy}{then}{'' if step is Step.DROP else next_step(self.secret).value}")
         return step
 
     def refuse(self, lagging: Sequence[Behind]) -> None:
         """Print the lagging nodes and exit with code 1."""
-        if self.look.as_json:
+        if self.options.as_json:
             waits = [{"node": who.node, "address": who.address, "reason": who.reason} for who in lagging]
             print_json({"file": str(self.path), "refused": next_step(self.secret).value, "waiting_for": waits})
         for who in lagging:
             click.echo(on_lines(f"{who.node} ({who.address}) {who.reason}"), err=True)
         click.echo(
-            f"{next_step(self.secret).value} is refused: copy {self.path} to the machines of these nodes, and issue "
-            "those that have a credential a new one; end a node that does not answer, and wait until the others "
-            "have declared it lost. Then call again",
+            f"{next_step(self.secret).value} is refused: copy {self.path} to the machines of these nodes, and "
+            "reissue their credentials, if any; stop any node that does not answer, and wait until the others "
+            "have declared it lost. Then run this command again",
             err=True,
         )
         sys.exit(1)
@@ -302,28 +316,28 @@ class _Rotation:
         Authenticates with the signing key first. If a node does not answer, retries with the other keys, because a
         lagging node may accept only one of those.
         """
-        told: dict[str, tuple[Answer, Answer | NoAnswerError]] = {}
+        replies: dict[str, tuple[Answer, Answer | NoAnswerError]] = {}
         reason: NoAnswerError | None = None
         for trust in self._trusts():
-            inquiry = Inquiry(trust, self.look.node, self.look.timeout)
+            inquiry = Inquiry(trust, self.options.node, self.options.timeout)
             try:
                 for member, answer in await inquiry.everywhere("status"):
-                    if member["id"] not in told or isinstance(told[member["id"]][1], NoAnswerError):
-                        told[member["id"]] = member, answer
+                    if member["id"] not in replies or isinstance(replies[member["id"]][1], NoAnswerError):
+                        replies[member["id"]] = member, answer
             except NoAnswerError as error:
                 reason = reason or error
-            if told and not any(isinstance(answer, NoAnswerError) for _, answer in told.values()):
+            if replies and not any(isinstance(answer, NoAnswerError) for _, answer in replies.values()):
                 break
-        if not told and reason is not None:
-            raise NoAnswerError(f"{reason}. The nodes must be asked before this step is done")
-        return behind(self.secret, told.values())
+        if not replies and reason is not None:
+            raise NoAnswerError(f"{reason}. This step requires an answer from the nodes")
+        return behind(self.secret, replies.values())
 
     def _trusts(self) -> Iterator[Trust]:
         for first in self.secret.keys:
             order = Secret((first, *(key for key in self.secret.keys if key != first)))
             origin = FromSecret(order.render().encode(), None)
-            tls = self.look.tls
+            tls = self.options.tls
             if isinstance(tls, Certificates):
-                yield Trust(FromCertificates(tls, origin), self.look.cluster)
+                yield Trust(FromCertificates(tls, origin), self.options.cluster)
                 return  # the certificate is the same under each key
-            yield Trust(origin, self.look.cluster, is_encrypted=tls is not False)
+            yield Trust(origin, self.options.cluster, is_encrypted=tls is not False)

@@ -29,7 +29,7 @@ def show(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     _console().print(table)
 
 
-def say(line: str, *, bad: bool = False) -> None:
+def print_line(line: str, *, bad: bool = False) -> None:
     """Print a line, in red on a terminal if `bad` is set."""
     _console().print(Text(on_lines(line), style="red" if bad else ""), soft_wrap=True)
 

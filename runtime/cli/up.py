@@ -30,7 +30,7 @@ from ...discovery.sources.dns import Dns
 from ...discovery.sources.source import Seeds, Source
 from ...security.redaction import shown_address
 from ...security.secret import take_secret
-from ...security.secret_passing import handed
+from ...security.secret_passing import secret_file
 from ..node.node import Node
 from ..run import run
 from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates
@@ -129,40 +129,50 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
 
 @click.command()
 @click.argument("modules", metavar="[MODULE]...", nargs=-1)
-@click.option("--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, help="Nodes of other clusters are not seen.")
+@click.option(
+    "--cluster",
+    envvar="RINGCAST_CLUSTER",
+    show_envvar=True,
+    help="Name of the cluster to join or form.  [default: default]",
+)
 @click.option(
     "--listen",
     metavar="HOST:PORT",
     envvar="RINGCAST_LISTEN",
     show_envvar=True,
     callback=_listen,
-    help="Port 0 is any free one; HOST:FIRST-LAST takes the first free one.  [default: 127.0.0.1:0]",
+    help="Address to listen on. Port 0 picks any free port; HOST:FIRST-LAST picks the first free port in the range.  "
+    "[default: 127.0.0.1:0]",
 )
 @click.option(
     "--advertise",
     metavar="HOST:PORT",
     envvar="RINGCAST_ADVERTISE",
     show_envvar=True,
-    help="Where others dial this node.",
+    help="Address at which other nodes reach this node, if it differs from --listen (NAT, containers).",
 )
 @SECRET
 @TLS_CA
 @TLS_CERT
 @TLS_KEY
-@click.option("--seed", "seeds", metavar="HOST:PORT", multiple=True, help="A node to join by. May be repeated.")
-@click.option("--dns", metavar="NAME:PORT", callback=_dns, help="A name that resolves to the nodes to join by.")
-@click.option("--no-discovery", "--alone", "alone", is_flag=True, help="Look for no other node.")
+@click.option(
+    "--seed", "seeds", metavar="HOST:PORT", multiple=True, help="Join the cluster through this node. May be repeated."
+)
+@click.option(
+    "--dns", metavar="NAME:PORT", callback=_dns, help="Join through the nodes that this DNS name resolves to."
+)
+@click.option("--no-discovery", "--alone", "alone", is_flag=True, help="Do not search for other nodes.")
 @click.option(
     "--label",
     "labels",
     metavar="NAME=VALUE",
     multiple=True,
     callback=_labels,
-    help="For placement. May be repeated.",
+    help="Label this node for actor placement. May be repeated.",
 )
-@click.option("--workers", type=click.IntRange(min=1), help="Run so many nodes, and start one again that dies.")
-@click.option("--json", "as_json", is_flag=True, help="Say it as one JSON object a line.")
-@click.option("--lifeline", is_flag=True, hidden=True, help="Standard input is the supervisor's.")
+@click.option("--workers", type=click.IntRange(min=1), help="Run this many node processes, and restart any that exit.")
+@click.option("--json", "as_json", is_flag=True, help="Print each node's ready message as one line of JSON.")
+@click.option("--lifeline", is_flag=True, hidden=True, help="Standard input is a socket to the supervisor.")
 def up(workers: int | None, lifeline: bool, **options: object) -> None:
     """Run a node that hosts the actors of each MODULE.
 
@@ -171,22 +181,22 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
 
     On SIGTERM or Ctrl-C the node leaves the cluster gracefully. A second signal stops it immediately.
     """
-    wanted = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
-    if wanted.alone and (wanted.seeds or wanted.dns):
-        raise click.UsageError("--alone looks for nobody: it does not go with --seed or --dns")
+    settings = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
+    if settings.alone and (settings.seeds or settings.dns):
+        raise click.UsageError("--alone disables discovery and cannot be combined with --seed or --dns")
     try:
         if workers is not None:
-            sys.exit(_supervise(wanted, workers))
+            sys.exit(_supervise(settings, workers))
         stdin = _take_lifeline() if lifeline else None
-        node = wanted.node()
-        import_modules(wanted.modules)
+        node = settings.node()
+        import_modules(settings.modules)
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     try:
-        told = run(serve(node, wanted, stdin))
+        stop_requested = run(serve(node, settings, stdin))
     except RingcastError as error:
         raise click.ClickException(str(error)) from None
-    if not told:
+    if not stop_requested:
         raise click.ClickException("the node has stopped by itself; the log says why")
 
 
@@ -216,38 +226,38 @@ def _reason(name: str, error: Exception) -> str:
     return f"{type(error).__name__}: {error}{where}"
 
 
-def _supervise(wanted: Up, count: int) -> int:
-    if wanted.listen is not None:
-        ports = ListenOn.parse(wanted.listen).ports
+def _supervise(settings: Up, count: int) -> int:
+    if settings.listen is not None:
+        ports = ListenOn.parse(settings.listen).ports
         if ports[0] != 0 and len(ports) < count:
             raise click.UsageError(
-                f"--listen {wanted.listen} names {len(ports)} port(s) for {count} workers: "
+                f"--listen {settings.listen} names {len(ports)} port(s) for {count} workers: "
                 "each needs its own; give HOST:0 or HOST:FIRST-LAST"
             )
-    wanted.node()  # report invalid options once, rather than in each worker
+    settings.node()  # report invalid options once, rather than in each worker
     # -P keeps the current directory off sys.path until ringcast itself is imported.
-    command = [sys.executable, "-P", "-m", "ringcast", "up", "--lifeline", *wanted.arguments()]
+    command = [sys.executable, "-P", "-m", "ringcast", "up", "--lifeline", *settings.arguments()]
     secret = take_secret()
-    with contextlib.nullcontext() if secret is None or wanted.secret is not None else handed(secret) as path:
+    with contextlib.nullcontext() if secret is None or settings.secret is not None else secret_file(secret) as path:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}
         together = {"RINGCAST_GROUP": uuid.uuid4().hex}  # lets the workers share a store even with --alone
         return asyncio.run(Workers(command, count, together | dict(os.environ) | given).run())
 
 
-async def serve(node: Node, wanted: Up, lifeline: socket.socket | None) -> bool:
+async def serve(node: Node, settings: Up, lifeline: socket.socket | None) -> bool:
     """Run the node until a signal arrives, the lifeline closes or the node stops.
 
     Return whether the stop was requested.
     """
-    told = asyncio.Event()
-    on_stop(told.set)
+    stop_requested = asyncio.Event()
+    on_stop(stop_requested.set)
     if lifeline is not None:
-        on_end(lifeline, told.set)
-    telling = asyncio.create_task(told.wait())
+        on_end(lifeline, stop_requested.set)
+    stopping = asyncio.create_task(stop_requested.wait())
     starting = asyncio.create_task(node.start())
     ending: asyncio.Task[None] | None = None
     try:
-        await asyncio.wait({starting, telling}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
             starting.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -255,15 +265,15 @@ async def serve(node: Node, wanted: Up, lifeline: socket.socket | None) -> bool:
             return True
         await starting
         ending = asyncio.create_task(_end_of(node))
-        _say_ready(node, wanted)
+        _print_ready(node, settings)
         if lifeline is not None:
             with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
                 lifeline.send(READY)
-        await asyncio.wait({ending, telling}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({ending, stopping}, return_when=asyncio.FIRST_COMPLETED)
         await node.leave()
-        return told.is_set() or node.was_drained
+        return stop_requested.is_set() or node.was_drained
     finally:
-        for task in (telling, ending):
+        for task in (stopping, ending):
             if task is not None:
                 task.cancel()
         if lifeline is not None:
@@ -301,9 +311,9 @@ async def _end_of(node: Node) -> None:
         pass
 
 
-def _say_ready(node: Node, wanted: Up) -> None:
+def _print_ready(node: Node, settings: Up) -> None:
     cluster = node.cluster
-    if wanted.as_json:
+    if settings.as_json:
         members = [{"id": member.id, "address": member.address} for member in node.members]
         line = {
             "event": "ready",

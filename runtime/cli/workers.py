@@ -49,16 +49,16 @@ class Workers:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop)
-        await asyncio.gather(*(self._keep() for _ in range(self._count)))
+        await asyncio.gather(*(self._supervise() for _ in range(self._count)))
         return 1 if self._gave_up else 0
 
     def _stop(self) -> None:
         """Send SIGTERM to every worker. The first call makes them leave gracefully; a second call kills them."""
         self._stopping.set()
         for process in self._processes:
-            _tell(process)
+            _terminate(process)
 
-    async def _keep(self) -> None:
+    async def _supervise(self) -> None:
         delay = FIRST_DELAY
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
@@ -82,17 +82,17 @@ class Workers:
 
     async def _run_one(self) -> tuple[int, bool, int]:
         """Run one worker until it exits; return its exit code, whether it became ready, and its pid."""
-        lifeline, its_end = socket.socketpair()
+        lifeline, worker_end = socket.socketpair()
         with lifeline:
             lifeline.setblocking(False)
-            with its_end:
+            with worker_end:
                 process = await asyncio.create_subprocess_exec(
-                    *self._command, stdin=its_end.fileno(), process_group=0, env=self._environment
+                    *self._command, stdin=worker_end.fileno(), process_group=0, env=self._environment
                 )
             self._processes.add(process)
             if self._stopping.is_set():  # a stop was requested while the process was starting
-                _tell(process)
-            ready = asyncio.create_task(_said(lifeline))
+                _terminate(process)
+            ready = asyncio.create_task(_wait_ready(lifeline))
             ready.add_done_callback(self._ready)
             code = await process.wait()
             self._processes.discard(process)
@@ -100,17 +100,17 @@ class Workers:
             await asyncio.wait({ready})
             return code, not ready.cancelled() and ready.result(), process.pid
 
-    def _ready(self, said: asyncio.Task[bool]) -> None:
-        if not said.cancelled() and said.result():
+    def _ready(self, report: asyncio.Task[bool]) -> None:
+        if not report.cancelled() and report.result():
             self._never_ready = 0
 
 
-def _tell(process: asyncio.subprocess.Process) -> None:
+def _terminate(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         process.send_signal(signal.SIGTERM)
 
 
-async def _said(lifeline: socket.socket) -> bool:
+async def _wait_ready(lifeline: socket.socket) -> bool:
     """Return whether the worker reports readiness before it closes the lifeline."""
     with contextlib.suppress(OSError):
         return await asyncio.get_running_loop().sock_recv(lifeline, 1) == READY

@@ -15,9 +15,9 @@ from .printable import MARK, on_lines, on_one_line
 if TYPE_CHECKING:
     import structlog
 
-__all__ = ["print_traceback", "quoted_for_machines", "quoted_for_people"]
+__all__ = ["print_traceback", "quote_for_console", "quote_for_json"]
 
-_DEEPEST = 20
+_MAX_DEPTH = 20
 """Maximum nesting depth of lists and dicts in JSON output; deeper values become strings."""
 
 _SCALARS = (bool, int, float, type(None))
@@ -29,7 +29,7 @@ _QUOTES: dict[str, Callable[[str], str]] = {
 """Escape functions for multi-line fields: a formatted traceback, and a stack, which holds only code locations."""
 
 
-class _Shown:
+class _Escaped:
     """Wraps escaped text so that `repr` returns it unchanged."""
 
     def __init__(self, text: str) -> None:
@@ -39,21 +39,21 @@ class _Shown:
         return self._text
 
 
-def quoted_for_people(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
+def quote_for_console(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
     """Escape an event for the console, except ``exc_info``, which `print_traceback` handles."""
     shown = dict[str, Any]()
     for name, value in event.items():
         if name in _QUOTES or name == "event":
             value = _QUOTES.get(name, on_one_line)(str(value))
         elif isinstance(value, str):
-            value = value if value.isprintable() else _Shown(repr(value))
+            value = value if value.isprintable() else _Escaped(repr(value))
         elif name != "exc_info" and not isinstance(value, _SCALARS):
-            value = _Shown(on_one_line(repr(value)))
+            value = _Escaped(on_one_line(repr(value)))
         shown[on_one_line(str(name))] = value
     return shown
 
 
-def quoted_for_machines(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
+def quote_for_json(logger: object, method: str, event: structlog.typing.EventDict) -> Mapping[str, Any]:
     """Escape an event for JSON output, including exception text, because log viewers may print the values raw."""
     return {on_one_line(str(name)): _quoted(value, _QUOTES.get(name, on_one_line)) for name, value in event.items()}
 
@@ -61,10 +61,10 @@ def quoted_for_machines(logger: object, method: str, event: structlog.typing.Eve
 def _quoted(value: Any, quote: Callable[[str], str], depth: int = 0) -> Any:
     if isinstance(value, _SCALARS):
         return value
-    if isinstance(value, dict) and depth < _DEEPEST:
+    if isinstance(value, dict) and depth < _MAX_DEPTH:
         parts = cast("dict[object, object]", value)
         return {on_one_line(str(name)): _quoted(part, quote, depth + 1) for name, part in parts.items()}
-    if isinstance(value, (list, tuple)) and depth < _DEEPEST:
+    if isinstance(value, (list, tuple)) and depth < _MAX_DEPTH:
         return [_quoted(part, quote, depth + 1) for part in cast("Sequence[object]", value)]
     return quote(str(cast("object", value)))
 
@@ -89,5 +89,5 @@ def _quote_texts(one: Any) -> None:
         each = cast("list[object]", notes if isinstance(notes, list) else [notes])
         one.__notes__ = [MARK + on_lines(str(note)) for note in each]
     for name in ("text", "msg", "filename"):  # of a SyntaxError
-        if isinstance(said := getattr(one, name, None), str):
-            setattr(one, name, on_one_line(said.rstrip("\n")))
+        if isinstance(value := getattr(one, name, None), str):
+            setattr(one, name, on_one_line(value.rstrip("\n")))

@@ -40,13 +40,13 @@ def _configure(level: int) -> None:
 
     if structlog.is_configured():
         return
-    for_people = sys.stderr.isatty()
+    is_terminal = sys.stderr.isatty()
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if for_people else "iso", utc=not for_people),
-            *(_for_people() if for_people else _for_machines()),
+            structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if is_terminal else "iso", utc=not is_terminal),
+            *(_console_processors() if is_terminal else _json_processors()),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
         logger_factory=_stderr_logger,
@@ -54,23 +54,23 @@ def _configure(level: int) -> None:
     )
 
 
-def _for_people() -> list[structlog.typing.Processor]:
+def _console_processors() -> list[structlog.typing.Processor]:
     from structlog.dev import ConsoleRenderer
 
-    from .quoting import print_traceback, quoted_for_people
+    from .quoting import print_traceback, quote_for_console
 
     # Rich's tracebacks would block the event loop for 10 ms or more.
-    return [quoted_for_people, ConsoleRenderer(exception_formatter=print_traceback)]
+    return [quote_for_console, ConsoleRenderer(exception_formatter=print_traceback)]
 
 
-def _for_machines() -> list[structlog.typing.Processor]:
+def _json_processors() -> list[structlog.typing.Processor]:
     from structlog.processors import ExceptionRenderer, JSONRenderer
     from structlog.tracebacks import ExceptionDictTransformer
 
-    from .quoting import quoted_for_machines
+    from .quoting import quote_for_json
 
     tracebacks = ExceptionDictTransformer(show_locals=False)  # locals may hold user data
-    return [ExceptionRenderer(tracebacks), quoted_for_machines, JSONRenderer(default=str)]
+    return [ExceptionRenderer(tracebacks), quote_for_json, JSONRenderer(default=str)]
 
 
 def _stderr_logger(*_: object) -> structlog.PrintLogger:

@@ -61,7 +61,7 @@ def test_a_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.M
 def test_what_is_no_file_or_not_there_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         Secret.read(tmp_path)
-    with pytest.raises(ConfigError, match="is no file"):
+    with pytest.raises(ConfigError, match="is not a regular file"):
         Secret.read(Path(os.devnull))
     with pytest.raises(ConfigError, match=r"cannot be read.*No such file"):
         Secret.read(tmp_path / "nothing")
@@ -88,7 +88,7 @@ def test_weak_secrets_are_refused(weak: bytes) -> None:
 def test_a_weak_key_in_a_file_is_refused_too() -> None:
     with pytest.raises(ConfigError, match="repeats itself"):
         Secret.parse(Key(b"\x01" * 32).line().encode(), "the secret")
-    with pytest.raises(ConfigError, match="the least"):
+    with pytest.raises(ConfigError, match="32 or more random bytes"):
         Secret.parse(Key(os.urandom(16)).line().encode(), "the secret")
 
 
@@ -112,7 +112,7 @@ def test_keys_that_come_twice_and_lines_that_are_none_are_refused() -> None:
     line = new_key(1).line()
     with pytest.raises(ConfigError, match="twice"):
         Secret.parse(f"{line}\n{line}\n".encode(), "the secret")
-    with pytest.raises(ConfigError, match="no key"):
+    with pytest.raises(ConfigError, match="not a key"):
         Secret.parse(f"{line}\nand this\n".encode(), "the secret")
     with pytest.raises(ConfigError, match="cut off"):
         Secret.parse(line[: len("rc1.1.") + 1].encode(), "the secret")

@@ -14,7 +14,7 @@ PRIVATE = CREDENTIAL.leaf.key.decode().splitlines()[1]
 
 @pytest.mark.parametrize("spoiled", ["{0}\n\n", "{0:.60}", "{0} #", "key: {0}"])
 def test_a_spoiled_key_is_not_repeated(spoiled: str) -> None:
-    with pytest.raises(ConfigError, match="is no credential") as refused:
+    with pytest.raises(ConfigError, match="is not a credential") as refused:
         Credential.parse(CREDENTIAL.render().replace(PRIVATE, spoiled.format(PRIVATE)).encode(), "it")
     error: BaseException | None = refused.value
     while error is not None:

@@ -55,7 +55,7 @@ def test_quotes_are_no_part_of_a_key(quoted: str) -> None:
 
 @pytest.mark.parametrize("spoiled", ["RINGCAST_SECRET={}", "{} # mine", "key: {}", "{}\x00", "Schlüssel {}"])
 def test_a_key_with_something_beside_it_is_refused_and_not_another_secret(spoiled: str) -> None:
-    with pytest.raises(ConfigError, match="a line that is no key"):
+    with pytest.raises(ConfigError, match="a line that is not a key"):
         Secret.parse(spoiled.format(new_key(1_795_344_000).line()).encode(), "it")
 
 

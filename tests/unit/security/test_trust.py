@@ -18,7 +18,7 @@ from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.security.authority import Authority, Leaf, OwnKey
 from ringcast.security.channels import ALPN, CLIENTS, CONTROL, LINKS, MEMBERSHIP
 from ringcast.security.contexts import client_side
-from ringcast.security.credential import OLDER_COUNTS, Credential, issue
+from ringcast.security.credential import OLD_CA_GRACE, Credential, issue
 from ringcast.security.identity import CLIENT, NODE, Identity, Role, identity_of, identity_uri
 from ringcast.security.material import LIFETIME, Certificates, FromCredential, FromSecret
 from ringcast.security.private import write_private
@@ -249,7 +249,7 @@ class TestDroppedKeys:
     """Credentials issued during a rotation, tested against nodes at each step."""
 
     def issued(self, step: str, role: Role) -> Credential:
-        secret, age = Secret(STEPS[step]), OLDER_COUNTS + 1
+        secret, age = Secret(STEPS[step]), OLD_CA_GRACE + 1
         text = issue(secret, "shop", role, "web", now=time.time() - age, ttl=60.0).render()
         return Credential.parse(text.encode(), "it")
 
@@ -310,7 +310,7 @@ class TestDroppedKeys:
         limited = Trust(FromCredential(tmp_path / "web"), "shop", clock=lambda: now)
         late = trust(Secret(STEPS["added"]))
         shake(late.serving(LINKS), limited.dialling(LINKS))
-        now += OLDER_COUNTS + 1
+        now += OLD_CA_GRACE + 1
         assert limited.refresh()
         with pytest.raises(ssl.SSLError):
             shake(late.serving(LINKS), limited.dialling(LINKS))
@@ -392,7 +392,7 @@ class TestCredentials:
         mixed = good.replace(Credential.parse(good, "it").leaf.key, other.leaf.key)
         cut = good[: good.index(b"RINGCAST GOSSIP KEY-----") + 40] + b"\n-----END RINGCAST GOSSIP KEY-----\n"
         for bad in (b"", b"-----BEGIN ", good[:300], good[300:], mixed, cut):
-            with pytest.raises(ConfigError, match="is no credential"):
+            with pytest.raises(ConfigError, match="is not a credential"):
                 Credential.parse(bad, "the credential")
 
     def test_a_client_credential_makes_no_node(self, tmp_path: Path) -> None:
@@ -408,7 +408,7 @@ class TestCredentials:
         write_private(path, issue(SECRET, "shop", NODE, "web", now=time.time(), ttl=60.0).render())
         with pytest.raises(ConfigError, match=r"'shop'.*'other'"):
             Trust.found(path, "other")
-        with pytest.raises(ConfigError, match="would be another"):
+        with pytest.raises(ConfigError, match="of its own: remove tls"):
             Trust.found(path, "shop", tls=Certificates(ca=path, cert=path, key=path))
 
 
@@ -449,7 +449,7 @@ class TestOwnAuthority:
     def test_files_that_do_not_fit_are_refused(self, tmp_path: Path, harm: str) -> None:
         certificates = self.files(tmp_path, "web-1")
         write_private(tmp_path / harm, "nothing")
-        with pytest.raises(ConfigError, match="no PEM"):
+        with pytest.raises(ConfigError, match="do not hold PEM"):
             self.node(certificates)
         (tmp_path / harm).unlink()
         with pytest.raises(ConfigError, match="cannot be read"):

@@ -139,7 +139,7 @@ def test_version() -> None:
         (["status", "--tls-ca", "ca", "--tls-cert", "cert"], "--tls-ca, --tls-cert and --tls-key go together"),
         (
             ["status", "--no-tls", "--tls-ca", "ca", "--tls-cert", "cert", "--tls-key", "key"],
-            "--no-tls goes without certificates",
+            "--no-tls cannot be combined with certificates",
         ),
         (["status", "--tls-ca", "ca", "--tls-cert", "cert", "--tls-key", "key"], "cannot be read"),
         (["doctor", "--node", "nowhere"], "'nowhere' is not of the form 'host:port'"),
@@ -184,7 +184,7 @@ def test_a_member_that_hangs_is_told_apart_and_holds_up_nobody() -> None:
 
 
 def test_differing_views_are_a_problem_once_there_was_time_to_spread(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.cli.commands.SPREADING", 0.01)
+    monkeypatch.setattr("ringcast.runtime.cli.commands.VIEW_PROPAGATION", 0.01)
     with pair(lambda status: status, number=4) as (one, two):
         result = ringcast_("status", "--node", one.at)
         assert len(two.asked) == 2
@@ -335,21 +335,21 @@ async def test_a_node_in_clear_is_asked_with_no_tls() -> None:
 
 
 def test_nobody_found_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def heard(tags: Collection[str]) -> list[str]:
+    async def discover_local(tags: Collection[str]) -> list[str]:
         assert tags == Trust.found(None, "empty").tags
         return []
 
-    monkeypatch.setattr(inquiry, "heard", heard)
+    monkeypatch.setattr(inquiry, "discover_local", discover_local)
     result = ringcast_("members", "--cluster", "empty")
     assert result.exit_code == 1
     assert "no node of cluster 'empty' answers on this machine. Start one with `ringcast up`" in result.stderr
 
 
 def test_no_multicast_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def heard(_: Collection[str]) -> list[str]:
+    async def discover_local(_: Collection[str]) -> list[str]:
         raise OSError("no such device")
 
-    monkeypatch.setattr(inquiry, "heard", heard)
+    monkeypatch.setattr(inquiry, "discover_local", discover_local)
     result = ringcast_("members")
     assert result.exit_code == 1
     assert "no multicast on this machine (no such device)" in result.stderr
@@ -358,16 +358,16 @@ def test_no_multicast_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     """A partition is detected regardless of which half is discovered first."""
-    monkeypatch.setattr("ringcast.runtime.cli.commands.SPREADING", 0.01)
+    monkeypatch.setattr("ringcast.runtime.cli.commands.VIEW_PROPAGATION", 0.01)
     with (
         listening(lambda _: status_of("one", one.at, [member("one", one.at)])) as one,
         listening(lambda _: status_of("two", two.at, [member("two", two.at)], number=9), "two") as two,
     ):
 
-        async def heard(_: Collection[str]) -> list[str]:
+        async def discover_local(_: Collection[str]) -> list[str]:
             return [one.at, two.at]
 
-        monkeypatch.setattr(inquiry, "heard", heard)
+        monkeypatch.setattr(inquiry, "discover_local", discover_local)
         result = ringcast_("status", "--json")
     assert result.exit_code == 1
     document = json.loads(result.stdout)

@@ -55,7 +55,7 @@ def test_a_new_secret_is_printed_or_put_into_a_private_file(here: Path) -> None:
 def test_a_file_that_is_there_is_not_overwritten(here: Path) -> None:
     told("new", "secret")
     before = (here / "secret").read_bytes()
-    assert "is there already; `ringcast secret rotate secret` changes its key" in refused("new", "secret")
+    assert "already exists; `ringcast secret rotate secret` changes its key" in refused("new", "secret")
     assert (here / "secret").read_bytes() == before
 
 
@@ -87,7 +87,7 @@ def test_without_a_file_it_is_the_one_that_a_node_would_read(here: Path, monkeyp
     assert json.loads(told("show", "--json"))["file"] == str(here / "other")
     monkeypatch.delenv("RINGCAST_SECRET_FILE")
     monkeypatch.setenv("RINGCAST_SECRET", told("new").strip())
-    assert "the secret stands in RINGCAST_SECRET and not in a file" in refused("show")
+    assert "the secret comes from RINGCAST_SECRET, not from a file" in refused("show")
 
 
 def test_an_open_file_is_refused(here: Path) -> None:
@@ -147,10 +147,10 @@ def test_another_ones_credential_and_other_files_are_not_overwritten(here: Path,
     told("new", "secret")
     told(*issue("--role", "node"))
     before = (here / "web.pem").read_bytes()
-    assert "is there already, and is the credential of node web of cluster 'default'" in refused(*issue(*other))
+    assert "already exists and is the credential of node web of cluster 'default'" in refused(*issue(*other))
     assert (here / "web.pem").read_bytes() == before
     secret = (here / "secret").read_bytes()
-    assert "is no credential" in refused(*issue("--role", "node", out="secret"))
+    assert "is not a credential" in refused(*issue("--role", "node", out="secret"))
     assert (here / "secret").read_bytes() == secret
 
 
@@ -159,7 +159,7 @@ def test_times_that_are_none_are_not_understood(here: Path, ttl: str) -> None:
     told("new", "secret")
     result = said(*issue("--role", "client", "--ttl", ttl))
     assert result.exit_code == 2
-    assert "is no time such as 30m, 24h or 7d" in result.stderr
+    assert "is not a duration such as 30m, 24h or 7d" in result.stderr
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("30m", 1800), ("24h", 86400), ("7d", 604800)])
@@ -179,7 +179,7 @@ def test_who_has_a_credential_only_can_neither_issue_nor_rotate(here: Path) -> N
     told("new", "secret")
     told(*issue("--role", "node"))
     made = ["issue", "--role", "node", "--name", "x", "--out", "x.pem", "--secret", "web.pem"]
-    assert "is a credential itself: only who has the secret can issue one" in refused(*made)
+    assert "is a credential itself: issuing requires the cluster secret" in refused(*made)
     assert "is a credential: `ringcast secret issue` renews it" in refused("rotate", "web.pem")
 
 
@@ -198,7 +198,7 @@ def test_adding_a_key_needs_no_node_and_promoting_it_does(here: Path) -> None:
     assert added.keys[0] == old.signing
     nobody = refused("rotate", "secret", "--node", "127.0.0.1:9")
     assert "node 127.0.0.1:9: cannot be reached" in nobody
-    assert "The nodes must be asked before this step is done" in nobody
+    assert "This step requires an answer from the nodes" in nobody
     assert Secret.read(here / "secret") == added
 
 

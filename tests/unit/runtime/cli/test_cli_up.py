@@ -34,7 +34,7 @@ def ringcast_up(*arguments: str) -> Result:
         (["--label", "=1"], "'=1' is not of the form name=value"),
         (["--dns", "shop"], "'shop' is not of the form name:port"),
         (["--seed", "there"], "Seeds takes a list of 'host:port'"),
-        (["--alone", "--seed", "127.0.0.1:7400"], "--alone looks for nobody"),
+        (["--alone", "--seed", "127.0.0.1:7400"], "--alone disables discovery"),
         (["--cluster", ""], "it takes a name of 1 to 100 characters"),
         (["--cluster", "a\nb"], "characters that can be read"),
         (["--workers", "0"], "0 is not in the range x>=1"),

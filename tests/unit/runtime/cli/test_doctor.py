@@ -12,7 +12,7 @@ from ringcast.runtime.cli import findings as doctor
 from ringcast.runtime.cli.announcements import Announced
 from ringcast.runtime.cli.findings import KNOWN, Finding, Level
 from ringcast.runtime.cli.network_interfaces import Interface
-from ringcast.runtime.cli.probes import Datagrams, Examined, Unfit
+from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure
 from ringcast.security.material import FromSecret
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
@@ -45,7 +45,7 @@ def status(**more: Any) -> dict[str, Any]:
 
 
 def of_node(
-    what: Examined | Unfit | None = None,
+    what: Examined | ProbeFailure | None = None,
     datagrams: Datagrams | str | None = None,
     address: str = "10.0.0.1:7400",
     skew: float = 0.0,
@@ -70,7 +70,7 @@ def test_a_node_that_is_well_has_nothing_to_do() -> None:
 
 
 def test_where_nobody_answers_the_reason_is_all_that_is_said() -> None:
-    assert of_node(Unfit("it is off", "turn it on")) == [
+    assert of_node(ProbeFailure("it is off", "turn it on")) == [
         Finding(Level.PROBLEM, "node 10.0.0.1:7400", "it is off", "turn it on")
     ]
 
@@ -81,7 +81,7 @@ def test_where_nobody_answers_the_reason_is_all_that_is_said() -> None:
         (Datagrams(there=False, back=False), Level.PROBLEM, "TCP works and UDP does not, in either direction"),
         (Datagrams(there=False, back=True), Level.PROBLEM, "UDP does not arrive there"),
         (Datagrams(there=True, back=False), Level.PROBLEM, "UDP from there does not arrive here"),
-        ("no socket", Level.WARNING, "UDP could not be tried: no socket"),
+        ("no socket", Level.WARNING, "UDP could not be tested: no socket"),
     ],
 )
 def test_datagrams(datagrams: Datagrams | str, level: Level, said: str) -> None:
@@ -94,9 +94,9 @@ def test_datagrams(datagrams: Datagrams | str, level: Level, said: str) -> None:
     [
         (1.5, Level.WARNING, "its clock is 1.5 s ahead of this machine's"),
         (-90.0, Level.WARNING, "its clock is 90.0 s behind this machine's"),
-        (4000.0, Level.PROBLEM, "certificates are refused for that"),
-        (-4000.0, Level.PROBLEM, "certificates are refused for that"),
-        (float("nan"), Level.PROBLEM, "certificates are refused for that"),
+        (4000.0, Level.PROBLEM, "certificates are refused at this clock skew"),
+        (-4000.0, Level.PROBLEM, "certificates are refused at this clock skew"),
+        (float("nan"), Level.PROBLEM, "certificates are refused at this clock skew"),
     ],
 )
 def test_clocks(skew: float, level: Level, said: str) -> None:
@@ -192,7 +192,7 @@ def test_variables() -> None:
     )
     assert levels(found) == [Level.OK, Level.WARNING, Level.WARNING]
     assert "'127.0.0.1:1'" in found[0].found
-    assert found[1].found == "is set, and means nothing"
+    assert found[1].found == "is not a ringcast variable"
     assert "RINGCAST_LISTEN" in found[1].todo
     assert "prefer RINGCAST_SECRET_FILE" in found[2].todo
     assert "hush" not in str(found)

@@ -7,7 +7,7 @@ import pytest
 
 from ringcast.runtime.cli.inquiry import NoAnswerError
 from ringcast.runtime.cli.options import run
-from ringcast.runtime.cli.tables import say, show
+from ringcast.runtime.cli.tables import print_line, show
 from ringcast.runtime.logs.printable import as_json, on_lines, on_one_line
 
 HOSTILE = "ann\nforged\x1b[2J\x9b2J\x7f\u202e\u2028\ud800"
@@ -31,7 +31,7 @@ def test_json_is_printable_and_the_same_document() -> None:
 
 def test_tables_and_lines_hold_what_members_say_in_its_place(capsys: pytest.CaptureFixture[str]) -> None:
     show(("node", "count"), [(HOSTILE, 1), ("b", 2)])
-    say(f"node {HOSTILE}")
+    print_line(f"node {HOSTILE}")
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 5
     assert all(line.isprintable() for line in lines)
