@@ -140,7 +140,7 @@ async def test_a_drained_node_leaves_and_its_process_ends(shop: Shop) -> None:
             assert await up.code() == 0
             code, _, error = await shop.say("drain", "--node", node.address, "nobody")
             assert code == 1
-            assert "no member is meant by 'nobody'" in error
+            assert "no member matches 'nobody'" in error
 
 
 async def test_a_dissolved_node_starts_over(shop: Shop) -> None:

@@ -130,7 +130,7 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
             )
     assert blocked.returncode == 1
     assert f"{node.id} ({node.address}) does not answer, and may use the old key: no answer within" in blocked.stderr
-    assert "end a node that does not answer" in blocked.stderr
+    assert "stop any node that does not answer" in blocked.stderr
     assert len(Secret.read(path).keys) == 2
 
 

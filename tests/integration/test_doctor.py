@@ -19,7 +19,7 @@ import pytest
 from ringcast import Node, Seeds, Zeroconf
 from ringcast.runtime.cli.announcements import Announced, announcements
 from ringcast.runtime.cli.network_interfaces import interfaces, multicast_fails
-from ringcast.runtime.cli.probes import Datagrams, Examined, Unfit, examine, try_datagrams
+from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
 from ringcast.security.material import FromSecret
 from ringcast.security.private import create_private
 from ringcast.security.secret import Key, Secret, new_key
@@ -45,9 +45,9 @@ async def node() -> AsyncIterator[Node]:
         yield node
 
 
-async def unfit(trust: Trust, address: str, limit: float = 5.0) -> Unfit:
+async def failure(trust: Trust, address: str, limit: float = 5.0) -> ProbeFailure:
     found = await examine(trust, address, limit)
-    assert isinstance(found, Unfit)
+    assert isinstance(found, ProbeFailure)
     assert found.todo
     return found
 
@@ -68,36 +68,36 @@ async def test_clock_skew(node: Node, ahead: float) -> None:
 
 
 async def test_the_wrong_port(node: Node, unused_tcp_port: int) -> None:
-    found = await unfit(trust(node), f"127.0.0.1:{unused_tcp_port}")
+    found = await failure(trust(node), f"127.0.0.1:{unused_tcp_port}")
     assert "no node listens there" in found.found
 
 
 async def test_a_name_that_is_none(node: Node) -> None:
-    found = await unfit(trust(node), "nobody.invalid:7400")
+    found = await failure(trust(node), "nobody.invalid:7400")
     assert "cannot be resolved" in found.found
 
 
 async def test_another_secret_tells_who_it_says_it_is(node: Node) -> None:
-    found = await unfit(trust(node, OTHER), node.address)
+    found = await failure(trust(node, OTHER), node.address)
     assert "it has another secret, or none of this cluster" in found.found
     assert f"it says that it is node {node.id} of cluster '{node.cluster}', signed by key {OLD.id}" in found.found
     assert f"Here {OTHER.id} is accepted" in found.todo
 
 
 async def test_another_cluster(node: Node) -> None:
-    found = await unfit(trust(node, cluster="elsewhere"), node.address)
+    found = await failure(trust(node, cluster="elsewhere"), node.address)
     assert f"of cluster '{node.cluster}', and this is cluster 'elsewhere'" in found.found
 
 
 async def test_a_key_that_the_node_does_not_know_yet(node: Node) -> None:
-    found = await unfit(trust(node, NEW, OLD), node.address)
+    found = await failure(trust(node, NEW, OLD), node.address)
     assert found.found == f"it does not accept the key {NEW.id} with which this side signs"
     assert "copy the secret's file" in found.todo
 
 
 @pytest.mark.parametrize(("ahead", "said"), [(-7 * DAY, "has expired there"), (7 * DAY, "clock may be ahead")])
 async def test_a_certificate_that_has_ended_or_not_begun(node: Node, ahead: float, said: str) -> None:
-    found = await unfit(trust(node, ahead=ahead), node.address)
+    found = await failure(trust(node, ahead=ahead), node.address)
     assert "it refuses this side's certificate" in found.found
     assert said in found.found
     assert "set the clocks" in found.todo
@@ -128,17 +128,17 @@ async def test_other_programs_and_hung_ones(node: Node) -> None:
         writer.close()
 
     async with listening(silent) as address:
-        assert "nothing is said there" in (await unfit(trust(node), address, 0.2)).found
+        assert "open but does not answer" in (await failure(trust(node), address, 0.2)).found
         over.set()
     for program in (web, closing):
         async with listening(program) as address:
-            assert "it is no node that speaks TLS" in (await unfit(trust(node), address)).found
+            assert "the peer is not a node that speaks TLS" in (await failure(trust(node), address)).found
 
 
 async def test_a_node_without_tls() -> None:
     async with Node(cluster=f"doctor-{uuid.uuid4().hex}", discovery=[], secret=secret(OLD), tls=False) as node:
-        found = await unfit(trust(node), node.address)
-        assert "it is no node that speaks TLS" in found.found
+        found = await failure(trust(node), node.address)
+        assert "the peer is not a node that speaks TLS" in found.found
         assert "--no-tls" in found.todo
         in_clear = Trust(FromSecret(secret(OLD), None), node.cluster, is_encrypted=False)
         assert isinstance(await examine(in_clear, node.address, 5.0), Examined)
@@ -211,7 +211,7 @@ async def test_the_command_where_nobody_is(shop: Shop) -> None:
     assert "PROBLEM nodes: there is none to examine" in out
     assert "        -> start one with `ringcast up`" in out
     code, _, err = await shop.say("doctor", "--interface", "203.0.113.77")
-    assert (code, "'203.0.113.77' is no address of this machine" in err) == (2, True)
+    assert (code, "'203.0.113.77' is not an address of this machine" in err) == (2, True)
 
 
 # ---- two machines: network namespaces --------------------------------------------------------------
