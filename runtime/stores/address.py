@@ -1,4 +1,4 @@
-"""Stores by their addresses."""
+"""Create a store from its address."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .url import Url
 __all__ = ["TAKES", "store_at"]
 
 TAKES = "memory:, sqlite:///path, postgresql://user@host/database or redis://host:6379/0"
-"""What ``store=`` takes, for messages."""
+"""The accepted forms of ``store=``, for error messages."""
 
 _EXTRAS = {
     "postgresql": ("postgresql", "PostgreSQLStore"),
@@ -24,7 +24,7 @@ _EXTRAS = {
     "rediss": ("redis", "RedisStore"),
     "unix": ("redis", "RedisStore"),
 }
-"""By scheme: the module here, which is the name of the extra too, and the class."""
+"""Maps a scheme to its module (also the name of the extra) and its class."""
 
 _REDIS_TAKES = frozenset(
     {
@@ -57,7 +57,7 @@ _REDIS_TAKES = frozenset(
         "username",
     }
 )
-"""Parameters of an address of Redis that its driver gets."""
+"""Redis URL parameters that are passed to the driver."""
 
 _REDIS_SETTLED = frozenset(
     {
@@ -70,20 +70,19 @@ _REDIS_SETTLED = frozenset(
         "retry_on_timeout",
     }
 )
-"""Parameters for other programs with the same address: the store settles by itself what answers look like, and when a
-write is sent again."""
+"""Redis URL parameters that are ignored, because the store controls response decoding and retries itself."""
 
 
 def store_at(address: str) -> Store:
-    """Return the store of an address, not opened yet.
+    """Return the unopened store for an address.
 
     Args:
-        address: ``memory:`` (gone with the node), ``sqlite:///relative/path``, ``sqlite:////absolute/path``,
-            ``postgresql://user:password@host:port/database``, ``redis://host:port/database``.
+        address: ``memory:``, ``sqlite:///relative/path``, ``sqlite:////absolute/path``,
+            ``postgresql://user:password@host:port/database`` or ``redis://host:port/database``.
 
     Raises:
-        ConfigError: If it is none of these, says what is not supported, or its driver is not installed. Nothing that
-            stands before the ``@`` is in it.
+        ConfigError: If the address is invalid or unsupported, or its driver is not installed. The message never
+            contains the password.
     """
     scheme, colon, rest = address.partition(":")
     if address == "memory:":
@@ -95,7 +94,7 @@ def store_at(address: str) -> Store:
     scheme = scheme.lower()
     if colon and scheme in _EXTRAS and rest.startswith("//"):
         extra, cls = _EXTRAS[scheme]
-        address = address.strip()  # a line's end, where it was read from a file
+        address = address.strip()  # an address read from a file may end in a newline
         if extra == "redis":
             address = _of_redis(address)
         try:
@@ -114,7 +113,7 @@ def store_at(address: str) -> Store:
 
 
 def _of_redis(address: str) -> str:
-    """Return an address of Redis as the driver reads it rightly: whatever is special is encoded."""
+    """Validate a Redis address and return it percent-encoded for the driver."""
     url = Url(address)
     if url.scheme == "unix":
         if not url.path or url.hosts:

@@ -1,22 +1,19 @@
-"""A store in a PostgreSQL database, for any number of machines.
+"""The PostgreSQL store, which any number of machines can share.
 
-Each commit is one statement, so it costs one round trip and one flush of the server's log. What queues up while
-one is under way shares the next (*group commit*): one statement writes many rows, each by its own compare-and-set.
-If the server refuses a group, nothing of it was written, and each part is tried by itself. Remembered replies are
-looked up in groups likewise.
+Each commit is one statement, so it costs one round trip and one WAL flush. Writes that queue up during a commit share
+the next statement (*group commit*), each with its own compare-and-set. If the server rejects a group, nothing was
+written, and each write is retried separately. Reply lookups are grouped in the same way.
 
-What was acknowledged outlasts a crash of the server, and its loss if a synchronous standby takes over: a fail-over to
-an asynchronous one goes back in time, and forgets acknowledged writes. A commit whose answer was lost may be in the
-server and not in the standby: after a restart, or when somebody has cancelled it. So what a store says to be there by
-having *found* it, a write's `op_id` or a remembered reply, it writes once more as it is; that waits for the standby,
-and so for all that was before.
+Acknowledged writes survive a server crash and a failover to a synchronous standby. A failover to an asynchronous
+standby can lose them. After a restart or a cancelled commit, a write may exist on the primary but not on the standby.
+So before the store reports an existing `op_id` or reply, it rewrites that row unchanged. This waits until the standby
+has the rewrite and all earlier commits.
 
-A server may come back with an empty disk, or as a standby that lacked the last writes. Each statement that writes looks
-for the id of the store that was opened; and a write that does not find its version finds out whether the row has gone
-back, which no row does.
+A server can return with an empty disk, or be replaced by a standby that lacks the latest writes. Claims and writes
+therefore check the store's id. A row whose version has decreased reveals a rollback.
 
-A connection that ends, or a server that is silent for `SILENCE`, leaves the outcome of a write unknown. An error that
-the server reports is a refusal, and nothing was written; what may do when it is said again is said again (`Verdict`).
+A lost connection, or no response for `SILENCE` seconds, leaves a write's outcome unknown. `Verdict` classifies the
+errors that the server reports, and transient ones are retried.
 
 References:
     PostgreSQL documentation, "Asynchronous Commit"; "Planning for High Availability"; "Data-Modifying Statements in
@@ -57,28 +54,28 @@ from .postgresql_tables import DURABLY, doubts, prepare
 __all__ = ["PostgreSQLStore"]
 
 T = TypeVar("T")
-_asyncpg = cast("Any", asyncpg)  # it has no types
+_asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 CONNECTIONS = 8
-"""Connections of one node, at most. Each is a process at the server."""
+"""Maximum connections per node. Each costs a process on the server."""
 
 WRITERS = 2
-"""Groups of writes under way, and of look-ups, at most: while the server flushes one, the next is prepared."""
+"""Maximum groups of writes in flight, and likewise of lookups. One is prepared while the server flushes another."""
 
 GROUP_MAX, GROUP_BYTES = 256, 1 << 20
-"""Parts and bytes of a group, at most: the last of them is not to make the first wait for long."""
+"""Maximum requests and bytes per group, which bounds a group's latency."""
 
 KNOWN = 10_000
-"""Rows whose versions a node remembers, those that were written last: by them it knows an older state of the store."""
+"""Number of recently written rows whose versions a node remembers in order to detect a rollback."""
 
 TRIES = 12
-"""Times that something is said which others got in the way of. They take some 2 s."""
+"""Attempts at a statement that conflicts with other transactions. Together they take about 2 s."""
 
 _STORE_ID = "%STORE-ID%"
-"""Stands in statements for the id of the store that was opened; see `PostgreSQLStore._text`."""
+"""Placeholder for the store's id in statements; see `PostgreSQLStore._text`."""
 
 _IS_OURS = f"(SELECT id FROM ringcast_store) = '{_STORE_ID}'"
-"""Keeps a statement from writing into a store that has taken the place of the one that was opened."""
+"""SQL condition that prevents writing to a store other than the one that was opened."""
 
 _CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
     SELECT $1::text, 1, $2::text, $3::bigint, $4::text WHERE {_IS_OURS}
@@ -94,7 +91,7 @@ _REMEMBERED = f"""WITH written AS ({_UPDATE}),
         FROM written, unnest($7::text[], $8::bytea[], $9::float8[]) AS one (key, reply, expires)
         ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
 _REMEMBER = f"{_REMEMBERED} SELECT ver FROM written"
-# The parts of one statement see what was there before it: of the older replies, the new ones' places are free.
+# The DELETE does not see the replies that this statement inserts, so the offset leaves room for them.
 _REMEMBER_AND_FORGET = f"""{_REMEMBERED},
     forgotten AS (
         DELETE FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[]) AND EXISTS (SELECT FROM written)
@@ -114,7 +111,7 @@ _ALL_WRITES = f"""WITH written AS (
         FROM written JOIN unnest($7::bytea[], $8::text[], $9::bytea[], $10::float8[])
             AS one (op_id, key, reply, expires) ON one.op_id = written.op_id
         ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)
-    SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"""  # which is asked once, and not for each row
+    SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"""  # a subquery runs once, not once per row
 _FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
     RETURNING op_id, {DURABLY}"""
 _VERSIONS = """SELECT (SELECT id FROM ringcast_store) AS store, a.id, s.ver
@@ -129,17 +126,17 @@ _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < $1 
 
 
 class PostgreSQLStore:
-    """See `Store`."""
+    """A `PromptStore` in PostgreSQL."""
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
-        """Mean a database.
+        """Configure the store without connecting.
 
         Args:
-            address: As libpq takes it: ``postgresql://user:password@host:port/database?sslmode=verify-full``.
-            connections: Connections to it at a time, at most.
+            address: A libpq URL, such as ``postgresql://user:password@host:port/database?sslmode=verify-full``.
+            connections: Maximum number of open connections.
 
         Raises:
-            ConfigError: If the address is none, or says what cannot be done.
+            ConfigError: If the address is invalid or has an unsupported parameter.
         """
         place = PostgreSQLAddress(address)
         self.name = place.name
@@ -148,9 +145,9 @@ class PostgreSQLStore:
         self._connections: Connections | None = None
         self._id = ""
         self._older = ""
-        """What has shown that the store is in an older state than it was; empty while nothing has."""
+        """The evidence of a rollback, or an empty string if none was detected."""
         self._versions: dict[str, int] = {}
-        """Of the last `KNOWN` rows the version that was acknowledged to this node."""
+        """The last version acknowledged to this node, for the `KNOWN` most recent rows."""
         self._opening = asyncio.Lock()
         self._writes = Grouped(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._replies = Grouped(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
@@ -160,7 +157,7 @@ class PostgreSQLStore:
         """See `Store`.
 
         Raises:
-            ConfigError: If the server does not take a setting that the address has.
+            ConfigError: If the server rejects a setting in the address.
         """
         async with self._opening:
             if self._connections is None:
@@ -221,9 +218,9 @@ class PostgreSQLStore:
             return Written(Outcome.UNKNOWN, str(lost))
 
     async def _write_all(self, writes: list[Write]) -> list[Written | Exception]:
-        """Write a group in one statement, each part of it if its row has the version that it names."""
+        """Write a group in one statement, with a compare-and-set per row."""
         if len(writes) > 1:
-            writes_in_order = sorted(writes, key=lambda write: write.id)  # so that groups do not lock crosswise
+            writes_in_order = sorted(writes, key=lambda write: write.id)  # a fixed lock order avoids deadlocks
             replies = [(write.op_id, one.key, one.reply, one.expires) for write in writes for one in write.replies]
             columns = [
                 [getattr(write, name) for write in writes_in_order]
@@ -256,7 +253,7 @@ class PostgreSQLStore:
         return await asyncio.gather(*(_or_error(self._write(write)) for write in writes))
 
     async def _whose(self, writes: list[Write]) -> list[Written]:
-        """Return the outcomes of writes whose rows have other versions: one may be there from an earlier try."""
+        """Return the outcomes of writes whose version did not match. An earlier attempt may have committed."""
         parts = [write.id for write in writes], [write.op_id for write in writes]
         rows = await self._do(lambda connection: connection.fetch(_FOUND_WRITES, *parts))
         there = {row["op_id"] for row in rows}
@@ -265,10 +262,10 @@ class PostgreSQLStore:
         return [COMMITTED if write.op_id in there else FENCED for write in writes]
 
     def _text(self, statement: str) -> str:
-        """Return a statement that writes, for the store that was opened.
+        """Return a statement with the store's id filled in.
 
         Raises:
-            StoreError: If that is not to be used any more.
+            StoreError: If a rollback was detected earlier.
         """
         if self._older:
             raise came_back_older(self.name, self._older)
@@ -281,10 +278,10 @@ class PostgreSQLStore:
             del self._versions[next(iter(self._versions))]
 
     async def _require_same(self, ids: list[str]) -> None:
-        """See by some rows that this is the store that was opened, and not an older state of it.
+        """Check the store's id, and that the versions of these rows have not decreased.
 
         Raises:
-            StoreError: If it is another store, or older: no row ever goes back.
+            StoreError: If the store was replaced or rolled back.
         """
         for row in await self._repeated(lambda connection: connection.fetch(_VERSIONS, ids)):
             if row["store"] != self._id:
@@ -306,7 +303,7 @@ class PostgreSQLStore:
         try:
             rows = await self._repeated(lambda connection: connection.fetch(_ALL_REPLIES, ids, keys))
             there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
-            if there:  # of a call that was made again, which is seldom
+            if there:  # rare: only retried calls have a stored reply
                 parts = [id for id, _ in there], [key for _, key in there]
                 rows = await self._repeated(lambda connection: connection.fetch(_FOUND_REPLIES, *parts))
         except StoreError as error:
@@ -339,19 +336,19 @@ class PostgreSQLStore:
                     await self._writes.end()
                     await self._replies.end()
             except TimeoutError:
-                pass  # they are told so when their connections end
+                pass  # pending requests fail when their connections close
             await connections.close()
 
     async def _do(self, work: Callable[[Any], Awaitable[T]], connections: Connections | None = None) -> T:
-        """Do something in one statement.
+        """Run one statement, retrying after transient errors.
 
         Args:
-            work: What to do with a connection.
-            connections: Where to take one from, if the store is not open yet.
+            work: Runs the statement on a connection.
+            connections: The pool to use while the store is being opened.
 
         Raises:
-            StoreError: If it was surely not done.
-            _Lost: If it may have been done.
+            StoreError: If the statement had no effect.
+            _Lost: If the outcome is unknown.
         """
         connections = connections or self._connections
         if connections is None:
@@ -380,7 +377,7 @@ class PostgreSQLStore:
                 is_last = number == TRIES - 1 or clock() > end or (said is Verdict.ELSEWHERE and number > 0)
                 if said is Verdict.REFUSED or is_last:
                     raise self._refusal(error) from error
-            except BaseException:  # a cancel: the answer is still to come, and must not meet the next question
+            except BaseException:  # cancelled: the next statement must not read this statement's response
                 connections.drop(connection)
                 raise
             else:
@@ -389,7 +386,7 @@ class PostgreSQLStore:
                     return done
                 connection.is_unsure = False
                 raise _Lost(f"{self.name}: the commit was cancelled while it waited for the synchronous standby")
-            if said is Verdict.AGAIN:  # with others that got in the way: not all at the same time again
+            if said is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
                 await asyncio.sleep(random.uniform(0.2, 1.0) * min(0.005 * 2**number, 0.3))
         raise AssertionError("a last try ends in an answer or an error")
 
@@ -402,18 +399,18 @@ class PostgreSQLStore:
         except ConfigError as error:
             if self._connections is None:
                 raise
-            raise self._refusal(error) from error  # the address has done before
+            raise self._refusal(error) from error  # the address worked before, so the server has changed
 
     async def _repeated(self, work: Callable[[Any], Awaitable[T]], connections: Connections | None = None) -> T:
-        """Do something that may be done twice: if a connection that was made before has ended, on a new one.
+        """Run a statement that is safe to repeat, retrying once if the connection is lost.
 
         Raises:
-            StoreError: If it was not done, or it is not known.
+            StoreError: If the statement failed or its outcome is unknown.
         """
         try:
             return await self._do(work, connections)
         except _Lost as lost:
-            if isinstance(lost.__cause__, TimeoutError):  # it has had its time
+            if isinstance(lost.__cause__, TimeoutError):  # do not wait for a second timeout
                 raise StoreError(str(lost), certainty=NOT_SENT) from lost
         try:
             return await self._do(work, connections)
@@ -421,7 +418,7 @@ class PostgreSQLStore:
             raise StoreError(str(lost), certainty=NOT_SENT) from lost
 
     def _refusal(self, error: Exception) -> StoreError:
-        if self._id and getattr(error, "sqlstate", "") == "42P01":  # its tables are gone
+        if self._id and getattr(error, "sqlstate", "") == "42P01":  # undefined_table
             return came_back_as_another(self.name, "", self._id)
         return StoreError(self._words(error), certainty=NOT_SENT)
 
@@ -435,13 +432,13 @@ class PostgreSQLStore:
 
 
 class _Lost(Exception):
-    """The connection ended before the answer came."""
+    """The outcome of a statement is unknown, usually because the connection ended before the response."""
 
 
 def _is_of_one(error: StoreError) -> bool:
-    """Whether a group was refused for what one part of it says, or for a deadlock, so that the others may do."""
+    """Return whether one request's data or a deadlock made a group fail, so that separate retries may succeed."""
     cause: Any = error.__cause__
-    if isinstance(cause, ValueError):  # it cannot even be sent
+    if isinstance(cause, ValueError):  # the driver could not encode a value
         return True
     return isinstance(cause, _asyncpg.PostgresError) and str(cause.sqlstate)[:2] in ("21", "22", "23", "40", "54")
 

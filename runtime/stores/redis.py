@@ -1,20 +1,19 @@
-"""A store in a Redis server, for any number of machines. It promises less than the others.
+"""The Redis store, which any number of machines can share. It is less durable than the other stores.
 
-Claims and writes are scripts, which a Redis server runs one at a time (`redisscripts`): fencing is as good as
-elsewhere, as long as it is the same server with the same data. What was acknowledged is another matter:
+Claims and writes are Lua scripts (`redis_scripts`), which Redis runs atomically. Fencing therefore holds as long as the
+server keeps its data. Durability depends on the server's settings:
 
-* With ``appendfsync everysec``, Redis' default with ``appendonly yes``, a crash of its machine loses up to a
-  second of acknowledged writes. Without ``appendonly``, all since the last snapshot, also when only the
-  process dies. With ``appendfsync always`` nothing.
-* With a ``maxmemory-policy`` other than ``noeviction`` a server deletes rows or replies when its memory is full.
-* A fail-over to a replica loses what the replica had not received.
+* With ``appendfsync always``, a crash loses nothing. With ``everysec``, the default, a machine crash loses up to a
+  second of acknowledged writes. Without ``appendonly``, even a process crash loses everything since the last snapshot.
+* With a ``maxmemory-policy`` other than ``noeviction``, the server deletes rows or replies when its memory is full.
+* A failover loses the writes that the replica had not received.
 
-`open` and, every `LOOK` seconds, what is asked for besides writes look at these settings, and log a warning when they
-lose something. What a server cannot do at all is found out in `open`, by doing once what the store will do.
+`open` refuses an unsuitable server (`redis_server`) and tries each operation once. Other unsafe settings are logged as
+a warning, by `open` and then by `claim` and `due`, which read them again every `LOOK` seconds.
 
-A server that comes back with another store, with none, or with an older state of this one is refused: by each claim
-and write, in the same round trip. A store that was once found to be older stays refused until it is closed, for new
-nodes would soon write as much as was lost, and it could not be told any more.
+Each claim and write detects, in the same round trip, a server that is now empty, holds another store or was rolled
+back. A rolled-back store stays refused until it is closed, because the writes of new nodes would soon hide the
+rollback.
 
 References:
     Redis documentation, "Redis persistence"; "Scripting with Lua", on atomicity.
@@ -55,45 +54,45 @@ from .redis_server import advice, cannot, is_read_only, loses, told_by_info, wro
 
 __all__ = ["RedisStore"]
 
-_ConnectionPool = cast("Any", BlockingConnectionPool)  # some of it has no types
+_ConnectionPool = cast("Any", BlockingConnectionPool)  # partly untyped
 
 SILENCE = 10.0
-"""Seconds that the server may take for one command, or to let a connection begin."""
+"""Timeout in seconds for one command or connection attempt."""
 
 CONNECTIONS = 64
-"""Connections of one node, at most; who finds none free waits."""
+"""Maximum connections per node. Callers wait when all are in use."""
 
 LOADING = 3.0
-"""Seconds to wait for a server that has been started again and is loading its data."""
+"""Seconds to wait for a restarted server to load its data."""
 
 LOOK = 5.0
-"""Seconds between two looks at the server's settings, which may change while it runs, or with a restart."""
+"""Seconds between checks of the server's settings, which can change at run time or with a restart."""
 
 _NEVER = 1e15
-"""When the reminder is due that `open` tries: some 30 million years from now."""
+"""Due time of the trial reminder that `open` writes: about 30 million years from now."""
 
 
 class RedisStore:
-    """See `Store`, and the module for what it does not promise."""
+    """A `Store` in Redis. The module docstring lists the limits of its durability."""
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
-        """Mean a database of a server.
+        """Configure the store without connecting.
 
         Args:
-            address: ``redis://user:password@host:port/database``, or ``rediss://…`` over TLS.
-            connections: Connections to it at a time, at most.
+            address: ``redis://user:password@host:port/database``, or ``rediss://…`` for TLS.
+            connections: Maximum number of open connections.
 
         Raises:
-            ConfigError: If the address cannot be taken apart.
+            ConfigError: If the address cannot be parsed.
         """
         parts = urlsplit(address)
         try:
             port = parts.port or 6379
-        except ValueError:  # whose text has a piece of the password
+        except ValueError:  # its message may contain part of the password
             raise ConfigError(
                 "no port in a redis:// address: write # in a password as %23, / as %2F, ? as %3F"
             ) from None
-        host = f"{parts.hostname}:{port}" if parts.hostname else ""  # else the path is a socket's
+        host = f"{parts.hostname}:{port}" if parts.hostname else ""  # a Unix socket has only a path
         self.name = f"{parts.scheme}://{host}{parts.path}"
         self._pool = _ConnectionPool.from_url(
             address,
@@ -101,19 +100,19 @@ class RedisStore:
             timeout=SILENCE,
             socket_timeout=SILENCE,
             socket_connect_timeout=SILENCE,
-            protocol=2,  # what answers look like must not depend on the driver's version
-            retry=Retry(NoBackoff(), 0),  # a write that the driver sends again would be fenced by itself
+            protocol=2,  # the response format must not depend on the driver's version
+            retry=Retry(NoBackoff(), 0),  # only `commit` may retry a write
         )
         self._is_open = False
         self._id = ""
-        """The id of the store that was opened; nothing while none is."""
+        """The store's id, or an empty string while the store is closed."""
         self._seen = 0
-        """The newest count of claims and writes that the server has told: an older one is that of an older state."""
+        """The highest count of claims and writes that the server has returned. A lower count means a rollback."""
         self._older = ""
-        """Why the store is not used any more, once it was found to be older than what this node has seen."""
+        """The evidence of a rollback, if one was detected. The store refuses requests while this is set."""
         self._look_at = 0.0
-        """When to look at the settings again, monotonic."""
-        self._loses = ""  # what was said of them last
+        """Monotonic time of the next settings check."""
+        self._loses = ""  # the last message logged about the settings
         self._log = get_logger("ringcast").bind(store=self.name)
 
     async def open(self) -> str:
@@ -130,7 +129,7 @@ class RedisStore:
         return self._id
 
     async def _begin(self) -> str:
-        """Find out whether the server can keep durable state, and return the store's id."""
+        """Check that the server can keep durable state, and return the store's id."""
         told = await self._settings()
         if why := cannot(told):
             raise StoreError(f"{self.name} {why}", certainty=NOT_SENT)
@@ -146,10 +145,9 @@ class RedisStore:
         return self._id
 
     async def _rehearse(self) -> None:
-        """Do once all that the store does, with a row that is then removed.
+        """Try every store operation on a temporary row.
 
-        A server that is too old, that lets its user do only some of it, or that has the keys of a script on different
-        servers would otherwise refuse in the middle of a write.
+        This detects an old server, missing permissions or a sharded keyspace before a real write fails halfway.
         """
         row, key = f"rehearsal:{uuid.uuid4().hex}", "reply"
         keys = scripts.STATE + row, scripts.REPLIES + row, scripts.reply_key(row, key)
@@ -176,8 +174,8 @@ class RedisStore:
     # ---- the server's settings ---------------------------------------------------------------------
 
     async def _settings(self) -> dict[str, str]:
-        """Return what the server says of itself; nothing of what its user may not ask."""
-        self._look_at = monotonic() + LOOK  # at once: of many claims one looks
+        """Return the server's INFO fields and settings, omitting any that this user may not read."""
+        self._look_at = monotonic() + LOOK  # set first, so that concurrent claims check only once
         told: dict[str, str] = {}
         try:
             with contextlib.suppress(_Refusal, _Loading):
@@ -194,17 +192,17 @@ class RedisStore:
         return told
 
     async def _look(self) -> None:
-        """Look at the settings, if that was some time ago: they may have been lost in a restart."""
+        """Check the settings again if the last check is more than `LOOK` seconds old."""
         if monotonic() >= self._look_at:
             self._warn(await self._settings())
 
     def _warn(self, told: dict[str, str]) -> None:
-        """Say with which settings acknowledged writes may be lost, once."""
+        """Log the settings that can lose acknowledged writes, once per change."""
         if told.get("loading", "0") != "0":
-            return  # until it is ready it says that it has no `appendonly`
+            return  # a loading server always reports `appendonly no`
         before, self._loses = self._loses, loses(told)
         if self._loses and self._loses != before:
-            # A user with few rights, or a provider's server, hides some for ever: that is its owner's business.
+            # Hosted servers and restricted users always have hidden settings, so these alone are no warning.
             (self._log.warning if wrong(told) else self._log.info)(self._loses)
 
     # ---- rows --------------------------------------------------------------------------------------
@@ -249,7 +247,7 @@ class RedisStore:
         return COMMITTED
 
     async def _forget(self, row: str, keep: int) -> None:
-        """Forget all but the newest replies of a row. The write is done by now: what fails here is for the next one."""
+        """Delete all but a row's newest replies. Errors are ignored, because the write is already committed."""
         with contextlib.suppress(StoreError):
             found: list[bytes] = await self._refused("ZRANGE", scripts.REPLIES + row, "0", str(-1 - keep))
             names = [name.decode() for name in found]
@@ -258,7 +256,7 @@ class RedisStore:
                 await self._refused("EVAL", scripts.FORGET, str(len(keys)), *keys, *names)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
-        """See `Store`; what has expired is judged by the server's clock, too."""
+        """See `Store`. Replies expire by the server's clock."""
         return cast(
             "bytes | None", await self._refused(*self._script(scripts.FOUND, scripts.ID, scripts.reply_key(id, key)))
         )
@@ -269,7 +267,7 @@ class RedisStore:
         last = after or (float("-inf"), "")
         found: list[tuple[float, str]] = []
         start, page = 0, limit
-        while len(found) < limit and page == limit:  # what is due at the very time of the last one comes again
+        while len(found) < limit and page == limit:  # each page repeats the rows due at the cursor's time
             between = str(last[0]), f"({before!r}", str(start), str(limit)
             asked = self._script(scripts.WAITING, scripts.ID, scripts.CLOCK, scripts.DUE)
             parts: list[bytes] = await self._refused(*asked, *between)
@@ -280,7 +278,7 @@ class RedisStore:
         return found[:limit]
 
     async def prune(self, now: float) -> int:
-        """See `Store`: Redis forgets by itself."""
+        """See `Store`. Redis deletes expired replies by itself."""
         return 0
 
     async def close(self) -> None:
@@ -293,21 +291,21 @@ class RedisStore:
     # ---- commands ----------------------------------------------------------------------------------
 
     def _script(self, text: str, *keys: str) -> tuple[str, ...]:
-        """Return the command that runs a script, which the server keeps compiled by its text's digest.
+        """Return the command that runs a script. The server caches the compiled script by its digest.
 
         Raises:
-            StoreError: If the store is not to be used any more.
+            StoreError: If a rollback was detected earlier.
         """
         if self._older:
             raise came_back_older(self.name, self._older)
         return "EVAL", text, str(len(keys)), *keys, self._id, str(self._seen)
 
     async def _do(self, *command: str | bytes) -> Any:
-        """Send a command, and return what the server answers.
+        """Run a command and return the response, retrying while the server is loading.
 
         Raises:
-            StoreError: If it was surely not done.
-            _Lost: If it may have been done.
+            StoreError: If the command had no effect.
+            _Lost: If the outcome is unknown.
         """
         end = monotonic() + LOADING
         while True:
@@ -321,7 +319,7 @@ class RedisStore:
             await asyncio.sleep(0.05)
 
     def _judge(self, text: str) -> NoReturn:
-        """Raise what an error of the server's means."""
+        """Raise the exception that corresponds to an error response."""
         word, _, rest = text.partition(" ")
         if word == scripts.OTHER:
             raise came_back_as_another(self.name, rest, self._id)
@@ -332,18 +330,18 @@ class RedisStore:
             raise error
         if word == scripts.UNDONE:
             raise StoreError(f"{self.name}: {advice(rest)}", certainty=NOT_SENT)
-        if word == scripts.HALF or ("script:" in text and word != "BUSY"):  # what it had done by then stays
+        if word == scripts.HALF or ("script:" in text and word != "BUSY"):  # the script's earlier steps remain
             raise _Lost(f"{self.name}: {advice(text)}")
         raise StoreError(f"{self.name}: {advice(text)}", certainty=NOT_SENT)
 
     async def _ask(self, *command: str | bytes) -> Any:
-        """Send a command, and return what the server answers.
+        """Send a command and return the response.
 
         Raises:
-            StoreError: If it could not be sent.
-            _Refusal: If the server answers with an error.
-            _Loading: If it has just been started, and is not ready.
-            _Lost: If the connection has ended before the answer.
+            StoreError: If the command could not be sent.
+            _Refusal: If the server responds with an error.
+            _Loading: If the server is still loading its data.
+            _Lost: If the connection ends before the response arrives.
         """
         if not self._is_open:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
@@ -358,7 +356,7 @@ class RedisStore:
             except ResponseError as error:
                 if not (isinstance(error, ReadOnlyError) or is_read_only(str(error))):
                     raise
-            # Another server is the master by now: the address may lead there, and this connection never will.
+            # This server is now a replica. Reconnect, since the address may lead to the new master.
             await connection.disconnect(nowait=True)
             try:
                 await connection.connect()
@@ -373,14 +371,14 @@ class RedisStore:
         except (RedisError, OSError) as error:
             await connection.disconnect(nowait=True)
             raise _Lost(f"{self.name}: {error or type(error).__name__}") from error
-        except BaseException:  # a cancel: the answer is still to come, and must not meet the next question
+        except BaseException:  # cancelled: the next command must not read this command's response
             await connection.disconnect(nowait=True)
             raise
         finally:
             await self._pool.release(connection)
 
     async def _refused(self, *command: str | bytes) -> Any:
-        """Do something that may be done twice: a lost connection is as good as a refusal."""
+        """Run a command that is safe to repeat, and report a lost connection as a `StoreError`."""
         try:
             return await self._do(*command)
         except _Lost as lost:
@@ -391,12 +389,12 @@ class RedisStore:
 
 
 class _Refusal(Exception):
-    """The server has answered with an error."""
+    """The server responded with an error."""
 
 
 class _Loading(Exception):
-    """The server is loading its data, and has done nothing."""
+    """The server is loading its data and did not run the command."""
 
 
 class _Lost(Exception):
-    """The connection ended before the answer came, or a script in the middle: it may have been done."""
+    """The outcome is unknown: the connection ended before the response, or a script failed halfway."""

@@ -1,18 +1,17 @@
-"""What a Redis server does for the store: scripts, which it runs one at a time.
+"""The Lua scripts and key names of the Redis store.
 
-A server undoes nothing of a script that fails half way. So each step that may fail is tried, and what was done before
-it is taken back; then the answer begins with `UNDONE`, and nothing was written. If that fails too, it is `HALFDONE`:
-the same write has to be said again. The step that decides, which gives the row its new version, comes last.
+Redis does not roll back a script that fails halfway. The write script therefore catches a failing step, undoes the
+earlier steps and responds `UNDONE`. If undoing fails too, it responds `HALFDONE`, and the same write must be retried.
+The step that commits, by setting the row's new version, comes last.
 
-Each claim and write looks whether the server still holds the store that was opened:
+Each claim and write checks that the server still holds the store that was opened:
 
-* `ID` has the store's id. Another one, or none, is the answer `OTHERSTORE`: the server has come back empty, or the
-  address leads elsewhere.
-* `CLOCK` counts claims and writes. Whoever asks says which count it has seen last. If the server's is behind it, the
-  server has lost what it had acknowledged, and the answer is `OLDERSTORE`.
+* `ID` holds the store's id. If it differs or is missing, the response is `OTHERSTORE`: the server has lost its data, or
+  the address leads to another server.
+* `CLOCK` counts claims and writes. The caller sends the highest count it has seen. If the server's count is lower, the
+  server has lost acknowledged writes, and the response is `OLDERSTORE`.
 
-All keys are named in `KEYS`, as Redis asks for. Nodes of the first release work on the same rows,
-with scripts that do not count.
+All keys are passed in `KEYS`, as Redis requires. Nodes of release 0.1.0 use the same rows but do not update `CLOCK`.
 
 References:
     Redis documentation, "Scripting with Lua", on atomicity and on keys.
@@ -40,11 +39,11 @@ __all__ = [
 ]
 
 STATE, REPLY, REPLIES = "ringcast:state:", "ringcast:reply:", "ringcast:replies:"
-"""Before a row's id: its hash; its replies, by key; their keys, by version."""
+"""Key prefixes for a row's hash, for each of its replies, and for its reply index (sorted by version)."""
 DUE, ID, CLOCK = "ringcast:due", "ringcast:id", "ringcast:clock"
 
 OTHER, OLDER, UNDONE, HALF = "OTHERSTORE", "OLDERSTORE", "UNDONE", "HALFDONE"
-"""What the answer begins with if the script was not done; see the module."""
+"""The first word of a script's error response; see the module docstring."""
 
 _SAME = """
 local id = redis.call('GET', KEYS[1])
@@ -68,10 +67,12 @@ redis.call('HSET', KEYS[3], 'lineage', ARGV[3], 'view', ARGV[4], 'owner', ARGV[5
 local state = redis.call('HMGET', KEYS[3], 'schema', 'payload')
 return {{now, ver, state[1] or '0', state[2]}}
 """
-"""`KEYS`: id, clock, row. `ARGV`: the store's id, the count that was seen, lineage, view, owner. A script that fails
-here has raised the version at most, and the next claim raises it again."""
+"""Claim a row. If the script fails, it has at most incremented the version, which is harmless.
 
-# Numbers pass through Lua as floats, exact up to 2**53; versions are compared as the text that they are kept as.
+`KEYS`: id, clock, row. `ARGV`: store id, highest count seen, lineage, view, owner.
+"""
+
+# Lua numbers are floats, exact up to 2**53, so versions are tested for equality as strings.
 WRITE = f"""{_SAME}{_COUNT}
 local row, due, replies = KEYS[3], KEYS[4], KEYS[5]
 local found = redis.call('HMGET', row, 'ver', 'op_id')
@@ -111,11 +112,13 @@ for at = 1, #steps do
 end
 return now
 """
-"""`KEYS`: id, clock, row, what is due, the row's replies, and the key of each reply to remember. `ARGV`: the store's
-id, the count that was seen, the version that is replaced, the new one, op_id, schema, due or nothing, the row's id, 1
-for a payload or 0 for none, the payload, and of each reply its name, itself, and when it expires, in milliseconds.
+"""Write a row. Return the count, 0 if the row's version is newer, or -1 if the row is older or missing.
 
-Returns the count; 0 if the row has a newer version, -1 if it has an older one or is gone."""
+`KEYS`: id, clock, row, reminder index, reply index, and one key per reply.
+
+`ARGV`: store id, highest count seen, expected version, new version, op_id, schema, due time or "", row id, whether
+there is a payload (1 or 0), payload, and each reply's name, value and expiry time in Unix milliseconds.
+"""
 
 FORGET = """
 for at = 2, #KEYS do
@@ -123,22 +126,24 @@ for at = 2, #KEYS do
   redis.call('ZREM', KEYS[1], ARGV[at - 1])
 end
 """
-"""`KEYS`: the row's replies, and the key of each one to forget. `ARGV`: their names."""
+"""Delete replies. `KEYS`: reply index, and one key per reply. `ARGV`: the replies' names."""
 
 FOUND = f"""{_SAME}
 return redis.call('GET', KEYS[2])
 """
-"""`KEYS`: id, the reply. `ARGV`: the store's id."""
+"""Read a reply. `KEYS`: id, reply. `ARGV`: store id."""
 
 WAITING = f"""{_SAME}
 local now = redis.call('HMGET', KEYS[2], 'now')[1] or 0
 if tonumber(now) < tonumber(ARGV[2]) then return redis.error_reply('OLDERSTORE ' .. now) end
 return redis.call('ZRANGE', KEYS[3], ARGV[3], ARGV[4], 'BYSCORE', 'LIMIT', ARGV[5], ARGV[6], 'WITHSCORES')
 """
-"""`KEYS`: id, clock, what is due. `ARGV`: the store's id, the count that was seen, from and to when, and which part of
-it."""
+"""List rows with due reminders.
+
+`KEYS`: id, clock, reminder index. `ARGV`: store id, highest count seen, start time, end time, offset, limit.
+"""
 
 
 def reply_key(row: str, key: str) -> str:
-    """Return under which key a reply of a row is kept."""
+    """Return the Redis key of a row's stored reply."""
     return f"{REPLY}{row}:{key}"

@@ -1,8 +1,7 @@
-"""What a Redis server says of itself, and of what it refuses: whether it can keep durable state, and what is to be
-done.
+"""Checks of a Redis server's version and settings, and advice for its error messages.
 
-Servers of other makers (Valkey, KeyDB, Dragonfly and the like) say the version of Redis that they are compatible with,
-and some an old one although they can do more. Of those that name a version of their own, only what they do counts.
+Compatible servers (Valkey, KeyDB, Dragonfly and others) report a Redis version, sometimes an older one than they
+support. The version check is skipped for a server that also reports a version of its own.
 
 References:
     Redis documentation, "INFO", "Redis persistence", "Key eviction".
@@ -16,12 +15,12 @@ from collections.abc import Mapping
 __all__ = ["OLDEST", "advice", "cannot", "is_read_only", "loses", "told_by_info", "wrong"]
 
 OLDEST = 6, 2
-"""The first version of Redis that has what the store uses: replies that expire at a time, and ranges by score."""
+"""The first Redis version with ``SET … PXAT`` and ``ZRANGE … BYSCORE``."""
 
 _NOT_ITS_OWN = frozenset({"redis_version", "gcc_version"})
 
 _SAFE = {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}
-"""The settings with which a server loses nothing that it has acknowledged."""
+"""The settings that a server needs to keep every acknowledged write."""
 
 _ADVICE = (
     (("OOM", "maxmemory"), "the server's memory is full: raise its maxmemory"),
@@ -38,11 +37,11 @@ _ADVICE = (
         "the store needs Redis 6.2 or later, or what is compatible with it",
     ),
 )
-"""By what an error's text has in it."""
+"""Pairs of substrings to find in an error message and the advice to append."""
 
 
 def told_by_info(text: str) -> dict[str, str]:
-    """Return what INFO says, by name; the settings under the names that CONFIG has for them."""
+    """Parse an INFO response. Settings also appear under their CONFIG names."""
     told: dict[str, str] = {}
     for line in text.splitlines():
         name, colon, value = line.partition(":")
@@ -56,7 +55,7 @@ def told_by_info(text: str) -> dict[str, str]:
 
 
 def cannot(told: Mapping[str, str]) -> str:
-    """Return why a server cannot keep durable state at all, and what to do; nothing if it can."""
+    """Return why a server cannot keep durable state and how to fix that, or an empty string if it can."""
     version = told.get("redis_version", "")
     numbers = tuple(int(part) for part in re.findall(r"\d+", version)[:2])
     is_another = any(name.endswith("_version") and name not in _NOT_ITS_OWN for name in told)
@@ -74,12 +73,12 @@ def cannot(told: Mapping[str, str]) -> str:
 
 
 def wrong(told: Mapping[str, str]) -> list[str]:
-    """Return what to set in the place of settings that surely lose something."""
+    """Return a correction for each setting that is known to be unsafe."""
     return [f"{name} {safe} (it is {told[name]})" for name, safe in _SAFE.items() if told.get(name, safe) != safe]
 
 
 def loses(told: Mapping[str, str]) -> str:
-    """Return with which settings a server loses what it has acknowledged, and what to set; nothing if it does not."""
+    """Return a message about unsafe or hidden settings, or an empty string if there are none."""
     found = wrong(told)
     silent = [f"{name} {safe}" for name, safe in _SAFE.items() if name not in told]
     said: list[str] = []
@@ -91,7 +90,7 @@ def loses(told: Mapping[str, str]) -> str:
 
 
 def advice(text: str) -> str:
-    """Return an error's text, with what to do about it where that is known."""
+    """Return an error message with advice appended, if there is any."""
     for words, what in _ADVICE:
         if any(word in text for word in words):
             return f"{text.rstrip('.')}; {what}"
@@ -99,5 +98,5 @@ def advice(text: str) -> str:
 
 
 def is_read_only(text: str) -> bool:
-    """Whether an error says that the server takes no writes: after a fail-over another one does."""
+    """Return whether an error message means that the server is a read-only replica."""
     return "READONLY" in text or "read only replica" in text
