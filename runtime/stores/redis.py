@@ -50,7 +50,7 @@ from .interfaces import (
     came_back_as_another,
     came_back_older,
 )
-from .redis_server import advice, cannot, is_read_only, loses, told_by_info, wrong
+from .redis_server import SETTINGS, advice, cannot, is_read_only, loses, told_by_info, wrong
 
 __all__ = ["RedisStore"]
 
@@ -153,7 +153,7 @@ class RedisStore:
         keys = scripts.STATE + row, scripts.REPLIES + row, scripts.reply_key(row, key)
         try:
             claimed = await self.claim(Claim(row, "rehearsal", 0, ""))
-            assert claimed is not None, "nobody else knows the row"
+            assert claimed is not None, "the trial row's id is unique"
             remembered = Reply(key, b"", _NEVER / 1000)
             for step, payload in enumerate((b"", None)):
                 write = Write(row, claimed.ver + step, uuid.uuid4().bytes, 0, payload, _NEVER, (remembered,), 0)
@@ -182,7 +182,7 @@ class RedisStore:
                 text: bytes = await self._ask("INFO")
                 told = told_by_info(text.decode("utf-8", "replace"))
             with contextlib.suppress(_Refusal, _Loading):
-                for name in ("appendonly", "appendfsync", "maxmemory-policy"):
+                for name in SETTINGS:
                     if name not in told:
                         found: list[bytes] = await self._ask("CONFIG", "GET", name)
                         if found:
@@ -202,7 +202,7 @@ class RedisStore:
             return  # a loading server always reports `appendonly no`
         before, self._loses = self._loses, loses(told)
         if self._loses and self._loses != before:
-            # Hosted servers and restricted users always have hidden settings, so these alone are no warning.
+            # Hosted servers and restricted users often hide settings or have replicas: log these as info.
             (self._log.warning if wrong(told) else self._log.info)(self._loses)
 
     # ---- rows --------------------------------------------------------------------------------------
@@ -370,7 +370,7 @@ class RedisStore:
             raise _Loading(str(error)) from error
         except (RedisError, OSError) as error:
             await connection.disconnect(nowait=True)
-            raise _Lost(f"{self.name}: {error or type(error).__name__}") from error
+            raise _Lost(f"{self.name}: {str(error) or type(error).__name__}") from error
         except BaseException:  # cancelled: the next command must not read this command's response
             await connection.disconnect(nowait=True)
             raise

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-__all__ = ["OLDEST", "advice", "cannot", "is_read_only", "loses", "told_by_info", "wrong"]
+__all__ = ["OLDEST", "SETTINGS", "advice", "cannot", "is_read_only", "loses", "told_by_info", "wrong"]
 
 OLDEST = 6, 2
 """The first Redis version with ``SET … PXAT`` and ``ZRANGE … BYSCORE``."""
@@ -22,6 +22,12 @@ _NOT_ITS_OWN = frozenset({"redis_version", "gcc_version"})
 _SAFE = {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}
 """The settings that a server needs to keep every acknowledged write."""
 
+_SAFE_DEFAULTS = {"no-appendfsync-on-rewrite": "no"}
+"""Further required settings. These are Redis' defaults, so they are assumed where a server hides them."""
+
+SETTINGS = (*_SAFE, *_SAFE_DEFAULTS, "maxmemory")
+"""The settings that the checks read."""
+
 _ADVICE = (
     (("OOM", "maxmemory"), "the server's memory is full: raise its maxmemory"),
     (("READONLY", "read only replica"), "it is a read-only replica: let the address lead to its master"),
@@ -30,7 +36,7 @@ _ADVICE = (
         "give the user of the address all commands but the administrative ones, on all keys that begin with ringcast: "
         "(ACL SETUSER … ~ringcast:* +@all -@admin -@dangerous +info)",
     ),
-    (("LOADING", "loading the dataset"), "it has just been started: this passes"),
+    (("LOADING", "loading the dataset"), "the server has just started: try again shortly"),
     (("CROSSSLOT", "same slot", "MOVED", "not support"), "a Redis Cluster cannot be used: name a single server"),
     (
         ("PXAT", "BYSCORE", "syntax error", "nknown"),
@@ -69,16 +75,24 @@ def cannot(told: Mapping[str, str]) -> str:
     if told.get("role") == "slave":
         master = f"{told.get('master_host', '?')}:{told.get('master_port', '?')}"
         return f"is a replica, and what is written to it is lost: use its master, {master}"
+    # An evicted row looks like a new actor, so the loss would go unnoticed. The volatile-* policies evict only replies.
+    policy = told.get("maxmemory-policy", "")
+    if policy.startswith("allkeys-") and told.get("maxmemory") != "0":
+        return (
+            "deletes saved actors when its memory is full: set maxmemory-policy noeviction "
+            f"(it is {policy}), or use another server"
+        )
     return ""
 
 
 def wrong(told: Mapping[str, str]) -> list[str]:
     """Return a correction for each setting that is known to be unsafe."""
-    return [f"{name} {safe} (it is {told[name]})" for name, safe in _SAFE.items() if told.get(name, safe) != safe]
+    required = _SAFE | _SAFE_DEFAULTS
+    return [f"{name} {safe} (it is {told[name]})" for name, safe in required.items() if told.get(name, safe) != safe]
 
 
 def loses(told: Mapping[str, str]) -> str:
-    """Return a message about unsafe or hidden settings, or an empty string if there are none."""
+    """Return a message about unsafe settings, hidden settings and replicas, or an empty string if there are none."""
     found = wrong(told)
     silent = [f"{name} {safe}" for name, safe in _SAFE.items() if name not in told]
     said: list[str] = []
@@ -86,6 +100,8 @@ def loses(told: Mapping[str, str]) -> str:
         said.append(f"this Redis server may lose acknowledged state: set {', '.join(found)}, or use postgresql://")
     if silent:
         said.append(f"this Redis server does not tell all of its settings: make sure that it has {', '.join(silent)}")
+    if told.get("connected_slaves", "0") != "0":
+        said.append("this Redis server replicates asynchronously (replicaof): a failover may lose acknowledged state")
     return "; ".join(said)
 
 

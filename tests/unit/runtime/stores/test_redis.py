@@ -157,6 +157,39 @@ async def test_a_server_that_may_evict_keys_is_named_at_the_start(start: Start) 
     assert "maxmemory-policy noeviction (it is volatile-ttl)" in " ".join(event["event"] for event in said)
 
 
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "allkeys-random"])
+@pytest.mark.parametrize("forbidden", ["config", "info"])
+async def test_a_server_that_may_evict_actors_is_refused(start: Start, policy: str, forbidden: str) -> None:
+    server = start(maxmemory="64mb", maxmemory_policy=policy)
+    with asking(server) as admin:
+        admin.execute_command("ACL", "SETUSER", "default", f"-{forbidden}")
+        assert f"set maxmemory-policy noeviction (it is {policy})" in await refused(server.address)
+        assert admin.keys("*") == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"maxmemory": "0", "maxmemory_policy": "allkeys-lru"}, "noeviction (it is allkeys-lru)"),
+        ({"maxmemory": "64mb", "maxmemory_policy": "volatile-lru"}, "noeviction (it is volatile-lru)"),
+        ({"no_appendfsync_on_rewrite": "yes"}, "no-appendfsync-on-rewrite no (it is yes)"),
+    ],
+)
+async def test_a_lesser_risk_is_a_warning(start: Start, settings: dict[str, str], expected: str) -> None:
+    server = start(**settings)
+    with structlog.testing.capture_logs() as logs:
+        async with opened(server.address) as store:
+            await commit(store, saving(await claimed(store)), 5.0)
+    (event,) = logs
+    assert event["log_level"] == "warning"
+    assert expected in event["event"]
+
+
+def test_the_risk_of_a_failover_is_reported_if_there_is_a_replica() -> None:
+    assert "a failover may lose acknowledged state" in loses(told_by_info("connected_slaves:1"))
+    assert "failover" not in loses(told_by_info("connected_slaves:0"))
+
+
 async def test_who_may_not_see_all_settings_is_not_warned_at_each_start(start: Start) -> None:
     server = start()
     with asking(server) as admin:
