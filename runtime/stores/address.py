@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from importlib import import_module
 from pathlib import Path
 from urllib.parse import unquote
@@ -108,8 +109,15 @@ def store_at(address: str) -> Store:
             ) from error
         store: Store = getattr(module, cls)(address)
         return store
-    shown = address if scheme == "sqlite" or not rest.strip("/") else f"{scheme}:…"  # what follows may be a password
-    raise ConfigError(f"store={shown!r}: it takes {TAKES}")
+    raise ConfigError(f"store={_redacted(address)!r}: it takes {TAKES}")
+
+
+def _redacted(address: str) -> str:
+    """Return the part of an unrecognized address that cannot hold a password: a plain path, or the scheme."""
+    if re.fullmatch(r"(sqlite:)?[\w./~-]*(:/*)?", address):
+        return address
+    scheme = re.match(r"[\w+.-]+:", address)
+    return f"{scheme[0]}…" if scheme else "…"
 
 
 def _of_redis(address: str) -> str:

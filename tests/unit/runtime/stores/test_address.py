@@ -120,3 +120,20 @@ async def test_redis_gets_the_password_however_it_is_written(redis: Server) -> N
             assert "hidden" not in repr(caught.value)
         finally:
             await admin.config_set("requirepass", "")
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "host=db user=shop password=hidden",
+        "host=db password=hidden:word",
+        "Server=db;Password=hidden;",
+        "cache:6380,password=hidden,ssl=True",
+        "hidden@cache:6379",
+        "sqlite://shop:hidden@db/shop",
+    ],
+)
+def test_a_connection_string_that_is_no_url_does_not_show_its_password(address: str) -> None:
+    with pytest.raises(ConfigError, match="it takes memory:") as caught:
+        store_at(address)
+    assert "hidden" not in str(caught.value)
