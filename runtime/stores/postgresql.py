@@ -180,10 +180,12 @@ class PostgreSQLStore:
         """See `Store`."""
         parts = claim.id, claim.lineage, claim.view, claim.owner
         statement = self._text(_CLAIM)
+        known = self._versions.get(claim.id, 0)  # read first: a concurrent claim may be acknowledged before this one
         row = await self._repeated(lambda connection: connection.fetchrow(statement, *parts))
         if row is None:
             await self._require_same([claim.id])
             return None
+        self._require_version(claim.id, row["ver"] - 1, known)
         self._acknowledged(claim.id, row["ver"])
         return Claimed(row["ver"], row["schema"], row["payload"])
 
@@ -283,23 +285,27 @@ class PostgreSQLStore:
         Raises:
             StoreError: If the store was replaced or rolled back.
         """
+        known = {id: self._versions.get(id, 0) for id in ids}  # read first: the query may not see later writes
         for row in await self._repeated(lambda connection: connection.fetch(_VERSIONS, ids)):
             if row["store"] != self._id:
                 raise came_back_as_another(self.name, row["store"] or "", self._id)
-            known = self._versions.get(row["id"], 0)
-            if (row["ver"] or 0) < known:
-                self._older = f"{row['id']} has version {row['ver'] or 0}, and had {known}"
-                error = came_back_older(self.name, self._older)
-                self._log.error(error.args[0])
-                raise error
+            self._require_version(row["id"], row["ver"] or 0, known[row["id"]])
+
+    def _require_version(self, id: str, found: int, known: int) -> None:
+        """Record a rollback and raise `StoreError` if a row's version is below one that was acknowledged."""
+        if found < known:
+            self._older = f"{id} has version {found}, and had {known}"
+            error = came_back_older(self.name, self._older)
+            self._log.error(error.args[0])
+            raise error
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""
         return await self._replies.ask((id, key, now))
 
     async def _reply_all(self, asked: list[tuple[str, str, float]]) -> list[bytes | Exception | None]:
-        ids, keys = [one[0] for one in asked], [one[1] for one in asked]
-        earliest = min(one[2] for one in asked)
+        ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
+        earliest = min(now for _, _, now in asked)
         try:
             rows = await self._repeated(lambda connection: connection.fetch(_ALL_REPLIES, ids, keys))
             there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
@@ -428,7 +434,7 @@ class PostgreSQLStore:
                 f"{self.name}: no answer within {SILENCE:.0f} s. If the server has synchronous_standby_names, look "
                 "whether that standby runs: no commit ends without it"
             )
-        return f"{self.name}: {error or type(error).__name__}"
+        return f"{self.name}: {str(error) or type(error).__name__}"
 
 
 class _Lost(Exception):

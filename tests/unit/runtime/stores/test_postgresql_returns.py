@@ -81,3 +81,12 @@ async def test_a_fenced_write_is_no_older_state(store: Store) -> None:
     assert (await store.claim(CLAIM)) is not None
     assert (await store.write(write(1))).outcome is Outcome.FENCED
     assert (await store.claim(Claim("a", "one", 0, "node"))) is None
+
+
+@pytest.mark.parametrize("rollback", ["UPDATE ringcast_state SET ver = 1, payload = ''", "DELETE FROM ringcast_state"])
+async def test_a_claim_does_not_load_a_row_that_was_rolled_back(store: Store, admin: Any, rollback: str) -> None:
+    assert (await store.claim(CLAIM)) is not None
+    assert (await store.write(write(1))).outcome is Outcome.COMMITTED
+    await admin.execute(rollback)
+    assert "has come back in an older state: a has version" in await refusal(store, CLAIM)
+    assert "has come back in an older state" in await refusal(store, write(2))
