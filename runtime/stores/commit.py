@@ -1,4 +1,4 @@
-"""A write, said again until its outcome is known."""
+"""Retry a write until its outcome is known."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
 
 async def commit(store: Store, write: Write, patience: float, first: Awaitable[Written] | None = None) -> None:
-    """Write a row, and return when it is surely written.
+    """Write a row, and return once the write is known to be committed.
 
-    Nothing else may be written by the activation meanwhile.
+    The activation must not start another write meanwhile.
 
     Args:
-        store: Where.
-        write: What; its `op_id` was never used before.
-        patience: Seconds to say it again, while its outcome is unknown.
-        first: What comes of its first try, if that has begun.
+        store: The store to write to.
+        write: The write, with a fresh `op_id`.
+        patience: Seconds to keep retrying while the outcome is unknown.
+        first: The result of the first attempt, if the caller has already started it.
 
     Raises:
-        StaleActivation: A newer activation has claimed the row; surely not written.
-        VersionConflict: The outcome was unknown, and the row has changed meanwhile: it may have been written
-            before that. Certainty MAYBE_EXECUTED.
-        StoreError: Surely not written (NOT_SENT), or still unknown (MAYBE_EXECUTED).
+        StaleActivation: A newer activation has claimed the row, and nothing was written.
+        VersionConflict: The row changed while the outcome was unknown, so the write may have committed first
+            (MAYBE_EXECUTED).
+        StoreError: Nothing was written (NOT_SENT), or the outcome is still unknown (MAYBE_EXECUTED).
     """
     written = await (store.write(write) if first is None else first)
     if written.outcome is Outcome.COMMITTED:
@@ -48,7 +48,7 @@ async def commit(store: Store, write: Write, patience: float, first: Awaitable[W
         pause = min(pause * 2, _LONGEST_PAUSE)
         try:
             written = await store.write(write)
-        except StoreError as error:  # it was not written now; the first one may have been
+        except StoreError as error:  # this attempt failed, but an earlier one may have committed
             why = str(error.args[0])
             continue
         if written.outcome is Outcome.COMMITTED:

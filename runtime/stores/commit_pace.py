@@ -1,89 +1,88 @@
-"""Whether commits are quick enough to be made on the event loop's own thread.
+"""Decide whether SQLite commits are fast enough to run on the event loop's thread.
 
-Going to another thread and back costs two wake-ups, which is as much as a good disk takes to sync; but a commit on the
-loop's thread keeps everything else waiting. So a few saves may be committed there while
+A round trip to the worker thread costs two wake-ups, about as much as an fsync on a good disk. But a commit on the loop
+blocks everything else. A few saves may therefore be committed on the loop while all of these hold:
 
-* commits have been quick of late: slower ones would gain little, and cost the others much;
-* they take nothing from others: the loop does little else between them, or so much that they are a small part of it.
-  The other thread would then have to wait for the interpreter's lock, for 5 ms again and again;
-* stalls do not sum up. A commit that took longer than any other thread may keep the loop is a *stall*. After one, all
-  commits are made on the other thread for a hundred times as long, so that stalls take at most a hundredth of the
-  loop's time.
+* Recent commits were fast.
+* The loop is either nearly idle between commits, or so busy that they take a small share of its time. Beside a busy
+  loop, the worker thread would repeatedly wait 5 ms for the GIL.
+* There was no recent *stall*, a commit longer than the GIL switch interval. After a stall, the worker thread makes all
+  commits for 100 times its duration, so stalls take at most 1% of the loop's time.
 
-That a disk stalls is known only afterwards: the loop waits for the first commit of each stall, as long as it takes.
+A stall is only known afterwards, so the first stalled commit blocks the loop for its whole duration.
 
 References:
-    Redis' manual, "Redis persistence": with `appendfsync always` it syncs on its event loop, once for all that a tick
-    has brought.
+    Redis documentation, "Redis persistence": with `appendfsync always`, Redis syncs on its event loop, once per tick.
 """
 
 from __future__ import annotations
 
-__all__ = ["Haste"]
+__all__ = ["CommitPace"]
 
 FEW = 16
-"""Saves that may be committed at once; more are for the other thread, for the way there is shared by all of them."""
+"""Maximum saves in a commit on the loop. Larger groups amortize the round trip to the worker thread."""
 
 QUICK = 0.0005
-"""Seconds that commits may take on the average. The way to the other thread and back takes some 0.15 ms."""
+"""Maximum mean commit time in seconds. A round trip to the worker thread takes about 0.15 ms."""
 
 STALL = 0.005
-"""Seconds from which on a commit is a stall: what any other thread may keep the loop (`sys.getswitchinterval`)."""
+"""A commit longer than this many seconds is a stall. Equals the default `sys.getswitchinterval()`."""
 
-SHARE = 100
-"""A stall sends all commits to the other thread for so many times as long."""
+STALL_PENALTY = 100
+"""After a stall, commits use the worker thread for this multiple of the stall's duration."""
 
-OTHERS = 0.0001
-"""Seconds of processor that the loop's thread may use for each save; a durable turn and its ask take less than half of
-it, and the way to the other thread the rest."""
+IDLE_CPU = 0.0001
+"""CPU seconds per save below which the loop counts as otherwise idle.
 
-COMMITS = 0.1
-"""Part of the loop's time that commits may take where others have much work for it."""
+A durable turn and its ask take less than half of this, and the handoff to the worker thread takes the rest.
+"""
+
+BUSY_SHARE = 0.1
+"""Fraction of a busy loop's time that commits may take."""
 
 _RECENT = 1 / 16
-"""What the newest commit counts in the average; as a stall it counts no more than the shortest one."""
+"""Weight of the latest commit in the moving average. Durations are capped at `STALL`."""
 
 
-class Haste:
-    """What is known of one file's commits, and of the loop between them. All times are seconds."""
+class CommitPace:
+    """Tracks one file's commit times and the loop's load between commits. All times are in seconds."""
 
     def __init__(self) -> None:
-        """Know nothing: the first commits are made on the other thread."""
+        """Assume a slow disk, so that the first commits use the worker thread."""
         self._mean = 2 * QUICK
         self._stalled_until = float("-inf")
         self._used = 0.0
 
     def took(self, seconds: float, count: int, now: float) -> None:
-        """A commit took so long, on whichever thread.
+        """Record the duration of a commit on either thread.
 
         Args:
-            seconds: How long.
-            count: Saves that it was of. That of more than a few says nothing of what a few would take.
-            now: When it was over, monotonic.
+            seconds: The duration.
+            count: Number of saves in the commit. Groups larger than `FEW` do not affect the average.
+            now: Monotonic time at which the commit ended.
         """
         if count <= FEW:
             self._mean += (min(seconds, STALL) - self._mean) * _RECENT
         if seconds > STALL:
-            self._stalled_until = max(self._stalled_until, now + SHARE * seconds)
+            self._stalled_until = max(self._stalled_until, now + STALL_PENALTY * seconds)
 
-    def is_due(self, count: int, now: float, used: float) -> bool:
-        """Whether so many saves may be committed on the loop's thread now.
+    def may_run_inline(self, count: int, now: float, used: float) -> bool:
+        """Return whether a group of saves may be committed on the loop's thread now.
 
         Args:
-            count: How many.
-            now: The time, monotonic.
-            used: The processor time of the loop's thread until now. It is remembered: what comes before the next
-                save is that one's, wherever either is committed.
+            count: Number of saves.
+            now: Monotonic time.
+            used: Total CPU time of the loop's thread. The next call measures the load from this value.
         """
         between = used - self._used
         self._used = used
-        is_small = between < OTHERS * count or between * COMMITS > self._mean
+        is_small = between < IDLE_CPU * count or between * BUSY_SHARE > self._mean
         return count <= FEW and self.is_quick(now) and is_small
 
     def is_quick(self, now: float) -> bool:
-        """Whether commits have been quick of late."""
+        """Return whether recent commits were fast."""
         return self._mean < QUICK and now >= self._stalled_until
 
-    def rest(self, used: float) -> None:
-        """A commit on the loop's thread is over, whose own processor time does not count."""
+    def reset_load(self, used: float) -> None:
+        """Restart the load measurement after a commit on the loop, whose own CPU time does not count."""
         self._used = used

@@ -1,7 +1,6 @@
-"""Does things together that are asked for one by one.
+"""Batch individual requests into groups.
 
-What queues up while one group is under way goes into the next one. Nothing waits for company: what comes alone is
-done alone, at once.
+Requests that queue up while a group is in flight form the next group. A request is never delayed to fill a group.
 
 References:
     DeWitt et al. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
@@ -19,14 +18,14 @@ from typing import Generic, TypeVar
 
 from .interfaces import Told, settle
 
-__all__ = ["Grouped"]
+__all__ = ["Batcher"]
 
 A = TypeVar("A")
 R = TypeVar("R")
 
 
-class Grouped(Generic[A, R]):
-    """Things to do, and what does a group of them."""
+class Batcher(Generic[A, R]):
+    """A queue of requests that are executed in groups."""
 
     def __init__(
         self,
@@ -34,17 +33,17 @@ class Grouped(Generic[A, R]):
         *,
         at_once: int,
         most: int,
-        size: Callable[[A], int] = lambda asked: 0,
+        size: Callable[[A], int] = lambda request: 0,
         most_bytes: int = 0,
     ) -> None:
-        """Begin with nothing to do.
+        """Create an empty queue.
 
         Args:
-            do: Does a group, and returns a result or an error for each, in order.
-            at_once: Groups under way, at most.
-            most: Parts of a group, at most.
-            size: Returns the bytes of one.
-            most_bytes: Bytes of a group, at most; one alone may have more.
+            do: Executes a group, and returns a result or an error for each request, in order.
+            at_once: Maximum groups in flight.
+            most: Maximum requests per group.
+            size: Returns a request's size in bytes.
+            most_bytes: Maximum bytes per group. A single request may exceed it.
         """
         self._do = do
         self._at_once = at_once
@@ -53,33 +52,33 @@ class Grouped(Generic[A, R]):
         self._most_bytes = most_bytes
         self._waiting: deque[tuple[A, Told[R]]] = deque()
         self._running = 0
-        """Tasks that will look for what waits. One that has ended takes nothing, and is in `_tasks` for a tick more."""
+        """Number of tasks still draining the queue. `_tasks` keeps a finished task for one more tick."""
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def ask(self, asked: A) -> R:
-        """Do one thing with others. If the caller is cancelled, it may be done all the same."""
+    async def ask(self, request: A) -> R:
+        """Queue a request and return its result. The request may still run if the caller is cancelled."""
         answer: asyncio.Future[R] = asyncio.get_running_loop().create_future()
-        told: Told[R] = partial(settle, answer)
-        self.begin(asked, told)
+        callback: Told[R] = partial(settle, answer)
+        self.begin(request, callback)
         try:
             return await answer
         except asyncio.CancelledError:
             with contextlib.suppress(ValueError):
-                self._waiting.remove((asked, told))
+                self._waiting.remove((request, callback))
             raise
 
-    def begin(self, asked: A, told: Told[R]) -> None:
-        """Do one thing with others, and tell what came of it, in a task of the group's."""
-        self._waiting.append((asked, told))
+    def begin(self, request: A, callback: Told[R]) -> None:
+        """Queue a request. The task that executes its group calls the callback."""
+        self._waiting.append((request, callback))
         if self._running < self._at_once:
             self._running += 1
-            # It serves others too: a context of its own, or the runtime would take it for the first one's turn.
+            # The task serves many callers, so it must not inherit the context of the first caller's turn.
             task = asyncio.get_running_loop().create_task(self._run(), context=contextvars.Context())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def end(self) -> None:
-        """Return when nothing is under way."""
+        """Wait until all queued requests have finished."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 
@@ -88,19 +87,22 @@ class Grouped(Generic[A, R]):
             while group := self._next():
                 answers: Sequence[R | Exception]
                 try:
-                    answers = await self._do([asked for asked, _ in group])
+                    answers = await self._do([request for request, _ in group])
                 except Exception as error:
                     answers = [error] * len(group)
-                for (_, told), found in zip(group, answers, strict=True):
+                for (_, callback), found in zip(group, answers, strict=True):
                     try:
                         if isinstance(found, Exception):
-                            told(None, found)
+                            callback(None, found)
                         else:
-                            told(found, None)
-                    except Exception as error:  # it is that one's own: the others of the group wait for their answers
-                        said = {"message": "who waited for a store failed when it was told", "exception": error}
-                        asyncio.get_running_loop().call_exception_handler(said)
-        finally:  # in the same step in which it has found nothing: what is asked for from here on starts a task
+                            callback(found, None)
+                    except Exception as error:  # the rest of the group still needs its results
+                        context = {
+                            "message": "the callback of a store operation raised an exception",
+                            "exception": error,
+                        }
+                        asyncio.get_running_loop().call_exception_handler(context)
+        finally:  # no await since the queue was found empty, so the next request starts a new task
             self._running -= 1
 
     def _next(self) -> list[tuple[A, Told[R]]]:

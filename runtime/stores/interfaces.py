@@ -1,34 +1,31 @@
-"""The port to a store: rows that are claimed, then written by compare-and-set.
+"""The `Store` protocol: rows that are claimed and then written by compare-and-set.
 
-An actor's state is one row. Its `ver` only grows, and is the fence:
+A store knows nothing about actors or the meaning of payloads. Each actor's state is one row, whose version `ver` only
+increases and serves as the fencing token:
 
-* An activation *claims* its row before anything else, which raises `ver`. From then on no write of an
-  older activation commits, even if nothing has been written since: each write names the version that it
-  replaces.
-* A claim is refused if a newer view of the same lineage has claimed the row. Claims of different lineages
-  (two halves that did not know of each other) follow one another; each fences the one before.
-* Deletion writes no payload. The row stays, for its `ver` must not go back.
+* An activation first *claims* its row, which increments `ver`. Each write names the version it replaces, so no write of
+  an older activation can commit after the claim.
+* A claim is refused if a newer view of the same lineage has claimed the row. Claims from different lineages (clusters
+  that do not know of each other) always succeed, and each fences the previous one.
+* Deleting a state clears the payload but keeps the row, because `ver` must never decrease.
 
-A write may have an unknown outcome: the connection ended, and nobody knows on which side of the commit. Each
-write therefore carries an `op_id` of its own, which it leaves in the row. The same write, said again, commits
-if the first one has not, and otherwise finds its own `op_id` there; `commit` does that. So a store must
-never say `FENCED` of a write that may still arrive, and never repeat one by itself.
+If the connection ends during a write, the outcome is unknown. Each write therefore leaves a unique `op_id` in the row.
+When `commit` retries the write, the retry either commits or finds its own `op_id`. A store must never report `FENCED`
+for a write that may still commit, and must never retry such a write by itself.
 
-A store may go away and come back as another one, or as an older state of itself: a server with an empty disk, a
-replica that lacked the last writes, a file that was restored. Nobody may take that for the store that was opened. So a
-claim and a write find out in their own round trip whether the store still has its id, and whether it still has what it
-has acknowledged to this node; otherwise they refuse with `came_back_as_another` and `came_back_older`, and have done
-nothing. Who was once refused for an older state stays so until the store is closed and opened again.
+A store can be replaced or rolled back: a server loses its disk, a lagging replica takes over, or a file is restored.
+Claims and writes check the store's id and look for missing acknowledged writes. If a check fails, they change no state
+and raise the error from `replaced_error` or `rolled_back_error`. After a rollback, the store stays refused until it
+is closed and reopened.
 
-Replies to remember (idempotency keys) are written in the transaction of the write that they belong to. `due`
-is when the row's earliest reminder is due: what is due can be asked for, across all rows.
+Replies for idempotency keys are stored in the same transaction as their write. A row's `due` is the time of its
+earliest reminder, and can be queried across all rows.
 
-Times are Unix seconds, by the clocks of the nodes. All methods belong to the loop that `open` was called on,
-and are safe to call concurrently.
+Times are Unix seconds by the nodes' clocks. Methods may be called concurrently, but only on the loop that ran `open`.
 
 References:
-    Gray, Cheriton. "Leases: an efficient fault-tolerant mechanism". SOSP 1989; the fence of a version is
-    what makes a lease that was held too long harmless.
+    Gray, Cheriton. "Leases: an efficient fault-tolerant mechanism". SOSP 1989. Fencing by version makes an overrun
+    lease harmless.
 """
 
 from __future__ import annotations
@@ -50,8 +47,8 @@ __all__ = [
     "Told",
     "Write",
     "Written",
-    "came_back_as_another",
-    "came_back_older",
+    "replaced_error",
+    "rolled_back_error",
     "settle",
 ]
 
@@ -63,10 +60,10 @@ class Claim:
     """An activation's claim to a row.
 
     Attributes:
-        id: The row; at most 1,500 characters, none of them NUL.
-        lineage: The chain of views that the owner believes in.
+        id: The row's id; at most 1,500 characters, without NUL.
+        lineage: The chain of views that the owner's view belongs to.
         view: The number of the owner's view; at most 63 bits.
-        owner: The owner's node id, for people.
+        owner: The owner's node id, for diagnostics only.
     """
 
     id: str
@@ -77,12 +74,12 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """What a claim found.
+    """The row returned by a successful claim.
 
     Attributes:
-        ver: The row's version by now: the first write names it. It fences all that were before.
-        schema: The version of the payload's form, as it was written; 0 if nothing was.
-        payload: The state; None if none was written, or it was deleted.
+        ver: The version after the claim, which the first write must name.
+        schema: The payload's schema version, or 0 if the row was never written.
+        payload: The state, or None if it was deleted or never written.
     """
 
     ver: int
@@ -92,12 +89,12 @@ class Claimed:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A reply to remember with a write.
+    """A reply to store with a write.
 
     Attributes:
-        key: What it is found by, beside the row's id; at most 1,000 characters, none of them NUL.
-        reply: What was answered.
-        expires: Unix seconds after which it need not be remembered.
+        key: Identifies the reply within its row; at most 1,000 characters, without NUL.
+        reply: The encoded reply.
+        expires: Unix time after which the reply may be deleted.
     """
 
     key: str
@@ -106,18 +103,17 @@ class Reply:
 
 
 class Write(NamedTuple):
-    """One write of one row, all of it or nothing. A tuple, for one is made per save.
+    """An atomic write of one row. This is a tuple for speed, since every save creates one.
 
     Attributes:
-        id: The row.
-        ver: The version that it replaces; it becomes one more.
-        op_id: 16 random bytes that no other write has; see the module.
-        schema: The version of the payload's form.
-        payload: The new state; None deletes it.
-        due: When the earliest reminder is due, Unix seconds; None for no reminder.
-        replies: Replies to remember; they take the place of older ones of the same keys.
-        keep: Forget all of the row's replies but so many of the newest, which is at least what it brings; None
-            forgets none.
+        id: The row's id.
+        ver: The expected version, which the write increments.
+        op_id: 16 random bytes that identify this write across retries.
+        schema: The payload's schema version.
+        payload: The new state, or None to delete the state.
+        due: Unix time of the earliest reminder, or None if there is no reminder.
+        replies: Replies to store. They replace older replies with the same keys.
+        keep: Keep only this many of the row's newest replies, at least `len(replies)`. None keeps all.
     """
 
     id: str
@@ -131,19 +127,19 @@ class Write(NamedTuple):
 
 
 class Outcome(enum.Enum):
-    """What became of a write."""
+    """The outcome of a write."""
 
     COMMITTED = "committed"
-    """It is in the store, and outlasts what the store outlasts."""
+    """The write is stored, as durably as the store allows."""
     FENCED = "fenced"
-    """The row has another version. Said of the first try, the write is surely not in the store."""
+    """The row has a different version. On a first attempt, this means that nothing was written."""
     UNKNOWN = "unknown"
-    """It may be in the store, or may still arrive there: say it again, the same."""
+    """The write may have committed, or may still commit. Retry it unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A write's outcome, and for an unknown one what happened, for people."""
+    """A write's outcome, with a readable reason if the outcome is unknown."""
 
     outcome: Outcome
     why: str = ""
@@ -153,45 +149,45 @@ COMMITTED = Written(Outcome.COMMITTED)
 FENCED = Written(Outcome.FENCED)
 
 
-def came_back_as_another(name: str, found: str, opened: str) -> StoreError:
-    """Return the refusal of a store that is not the one that was opened; see the module.
+def replaced_error(name: str, found: str, opened: str) -> StoreError:
+    """Return the error for a store that was replaced after it was opened.
 
     Args:
-        name: What people call the store.
-        found: The id that it has now; nothing if it has none.
-        opened: The id that it had.
+        name: The store's display name.
+        found: The current id, or an empty string if there is none.
+        opened: The id at the time of opening.
     """
     return StoreError(
         f"{name} is not the store that was opened: its id is {found or 'none'}, and was {opened}. If its data is lost, "
-        f"bring it back; to begin anew with what is there, stop all nodes and start them again",
+        f"restore it; to continue with the current data, stop all nodes and start them again",
         certainty=NOT_SENT,
     )
 
 
-def came_back_older(name: str, why: str) -> StoreError:
-    """Return the refusal of a store that lacks what it had acknowledged; see the module.
+def rolled_back_error(name: str, why: str) -> StoreError:
+    """Return the error for a store that has lost acknowledged writes.
 
     Args:
-        name: What people call the store.
-        why: What shows it.
+        name: The store's display name.
+        why: The evidence of the rollback.
     """
     return StoreError(
-        f"{name} has come back in an older state: {why}. Bring its newest data back, and start this node again; or "
-        f"start it again to go on with what is there",
+        f"{name} has come back in an older state: {why}. Restore its latest data and restart this node; or "
+        f"just restart the node to continue with the older data",
         certainty=NOT_SENT,
     )
 
 
 class Told(Protocol[T_contra]):
-    """Is told what became of something."""
+    """A callback that receives the outcome of a store operation."""
 
     def __call__(self, result: T_contra | None, error: Exception | None, /) -> None:
-        """It was done, with a result; or it was refused, with a `StoreError`, or failed."""
+        """Receive either the result or the error, usually a `StoreError`."""
         ...
 
 
 def settle(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -> None:
-    """Be the `Told` of a future."""
+    """Complete a future unless it is already done. Bind the future with `partial` to get a `Told` callback."""
     if done.done():
         return
     if error is None:
@@ -201,74 +197,72 @@ def settle(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -
 
 
 class Store(Protocol):
-    """Where rows are kept. What it cannot do, it refuses with `StoreError`, certainty NOT_SENT."""
+    """Storage for rows. A request that cannot be served raises `StoreError` with certainty NOT_SENT."""
 
     name: str
-    """What people call it: its address without a password."""
+    """The display name: the store's address without the password."""
 
     async def open(self) -> str:
-        """Make ready, any number of times; return the store's id, random and the same for ever.
+        """Open the store and return its permanent random id. May be called repeatedly.
 
         Raises:
-            StoreError: If it cannot be reached or used; a later try may succeed.
+            StoreError: If the store is unreachable or unusable. A later attempt may succeed.
         """
         ...
 
     async def claim(self, claim: Claim) -> Claimed | None:
-        """Claim a row, which is made if it is not there; None if a newer view of the lineage has it.
-
-        A claim whose outcome is unknown is an error too: it is claimed again.
+        """Claim a row, creating it if needed. Return None if a newer view of the same lineage has claimed it.
 
         Raises:
-            StoreError: If the store is away.
+            StoreError: If the store is unavailable or the outcome is unknown. Claiming again is safe.
         """
         ...
 
     async def write(self, write: Write) -> Written:
-        """Write a row if it still has the version that the write names, or has this very write already.
+        """Write a row if it has the expected version. A write that the row already holds counts as committed.
 
         Raises:
-            StoreError: If it was surely not written, and will not be: certainty NOT_SENT.
+            StoreError: If the write did not and will not commit (NOT_SENT).
         """
         ...
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
-        """Return a remembered reply that has not expired.
+        """Return a stored reply, or None if it is missing or expired.
 
         Raises:
-            StoreError: If the store is away.
+            StoreError: If the store is unavailable.
         """
         ...
 
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
-        """Return (due, id) of rows whose earliest reminder is due before a time, in order.
+        """Return a sorted page of (due, id) for rows whose earliest reminder is due before a given time.
 
         Args:
-            before: Unix seconds.
-            after: The last one of the page before; None for the first page.
-            limit: Rows in a page, at most.
+            before: Unix time, exclusive.
+            after: The last entry of the previous page, or None for the first page.
+            limit: Maximum rows per page.
 
         Raises:
-            StoreError: If the store is away.
+            StoreError: If the store is unavailable.
         """
         ...
 
     async def prune(self, now: float) -> int:
-        """Forget replies that have expired; return how many, or 0 where the store does it by itself.
+        """Delete expired replies and return their number, or 0 if the store expires them by itself.
 
         Raises:
-            StoreError: If the store is away.
+            StoreError: If the store is unavailable.
         """
         ...
 
     async def close(self) -> None:
-        """Let go of what is open, after what is under way; any number of times."""
+        """Finish pending requests and release all resources. May be called repeatedly."""
         ...
 
 
 class PromptStore(Store, Protocol):
-    """A store that needs no task for a write."""
+    """A store with a callback interface for writes, which avoids a task per write."""
 
     def begin(self, write: Write, told: Told[Written], /) -> None:
-        """Begin a write, and tell what `Store.write` would return or raise: later in a tick of its own, or at once."""
+        """Start a write, and pass the result or error of `Store.write` to the callback, at once or in a later tick."""
         ...

@@ -1,4 +1,4 @@
-"""A store in this process's memory, for tests and simulations: it promises what the others do, but for crashes."""
+"""The in-memory store for tests and simulations. It behaves like the other stores but ends with the process."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ class _Row:
     payload: bytes | None = None
     due: float | None = None
     replies: dict[str, tuple[int, bytes, float]] = field(default_factory=dict[str, tuple[int, bytes, float]])
-    """By key, oldest first: the version with which it was written, the reply, and when it expires."""
+    """Maps each key to (row version, reply, expiry time), oldest first."""
 
 
 class MemoryStore:
-    """See `Store`. Give the same object to several nodes of one process, and they share it."""
+    """A `Store` in memory. Nodes in one process can share an instance."""
 
     def __init__(self, store_id: str | None = None) -> None:
-        """Start without a row; its id is random, unless a simulation says what it is."""
+        """Create an empty store. Its id is random unless a simulation supplies one."""
         self.name = "memory:"
         self._id = uuid.uuid4().hex if store_id is None else store_id
         self._process = os.getpid() if store_id is None else None
         self._rows: dict[str, _Row] = {}
 
     async def open(self) -> str:
-        """See `Store`. A process that was forked has a copy, which is a store of its own from there on.
+        """See `Store`. The copy in a forked process is a separate store and gets a new id.
 
-        Not so in a simulation: there all processes have the one object.
+        An id supplied by a simulation never changes, because simulated processes share one object.
         """
         if self._process is not None and self._process != os.getpid():
             self._id, self._process = uuid.uuid4().hex, os.getpid()
@@ -46,7 +46,7 @@ class MemoryStore:
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
-        await asyncio.sleep(0)  # as with the others, something else may happen meanwhile
+        await asyncio.sleep(0)  # yield to the loop, as the other stores do
         row = self._rows.setdefault(claim.id, _Row(lineage=claim.lineage, view=claim.view))
         if row.lineage == claim.lineage and row.view > claim.view:
             return None
@@ -94,4 +94,4 @@ class MemoryStore:
         return count
 
     async def close(self) -> None:
-        """See `Store`; the rows stay, for whoever has the object."""
+        """See `Store`. The rows are kept, so the store can be reopened."""

@@ -12,7 +12,7 @@ has the rewrite and all earlier commits.
 A server can return with an empty disk, or be replaced by a standby that lacks the latest writes. Claims and writes
 therefore check the store's id. A row whose version has decreased reveals a rollback.
 
-A lost connection, or no response for `SILENCE` seconds, leaves a write's outcome unknown. `Verdict` classifies the
+A lost connection, or no response for `TIMEOUT` seconds, leaves a write's outcome unknown. `Verdict` classifies the
 errors that the server reports, and transient ones are retried.
 
 References:
@@ -33,8 +33,8 @@ import asyncpg
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
-from .connections import Connections
-from .group_commit import Grouped
+from .connections import ConnectionPool
+from .group_commit import Batcher
 from .interfaces import (
     COMMITTED,
     FENCED,
@@ -44,12 +44,12 @@ from .interfaces import (
     Told,
     Write,
     Written,
-    came_back_as_another,
-    came_back_older,
+    replaced_error,
+    rolled_back_error,
 )
 from .postgresql_address import PostgreSQLAddress
-from .postgresql_server import FAILURES, SILENCE, PostgreSQLServer, Verdict, verdict
-from .postgresql_tables import DURABLY, doubts, prepare
+from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
+from .postgresql_tables import DURABLY, durability_warnings, prepare
 
 __all__ = ["PostgreSQLStore"]
 
@@ -142,15 +142,15 @@ class PostgreSQLStore:
         self.name = place.name
         self._server = PostgreSQLServer(place)
         self._most = connections
-        self._connections: Connections | None = None
+        self._connections: ConnectionPool | None = None
         self._id = ""
-        self._older = ""
+        self._rollback = ""
         """The evidence of a rollback, or an empty string if none was detected."""
         self._versions: dict[str, int] = {}
         """The last version acknowledged to this node, for the `KNOWN` most recent rows."""
         self._opening = asyncio.Lock()
-        self._writes = Grouped(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
-        self._replies = Grouped(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
+        self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
+        self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
 
     async def open(self) -> str:
@@ -161,18 +161,18 @@ class PostgreSQLStore:
         """
         async with self._opening:
             if self._connections is None:
-                connections = Connections(self._server.connect, self._most, SILENCE)
+                connections = ConnectionPool(self._server.connect, self._most, TIMEOUT)
 
                 async def ready(connection: Any) -> tuple[str, list[str]]:
-                    return await prepare(connection, self.name), await doubts(connection)
+                    return await prepare(connection, self.name), await durability_warnings(connection)
 
                 try:
-                    self._id, found = await self._repeated(ready, connections)
+                    self._id, found = await self._repeatable(ready, connections)
                 except BaseException:
                     await connections.close()
                     raise
-                for doubt in found:
-                    self._log.warning(doubt)
+                for warning in found:
+                    self._log.warning(warning)
                 self._connections = connections
         return self._id
 
@@ -181,7 +181,7 @@ class PostgreSQLStore:
         parts = claim.id, claim.lineage, claim.view, claim.owner
         statement = self._text(_CLAIM)
         known = self._versions.get(claim.id, 0)  # read first: a concurrent claim may be acknowledged before this one
-        row = await self._repeated(lambda connection: connection.fetchrow(statement, *parts))
+        row = await self._repeatable(lambda connection: connection.fetchrow(statement, *parts))
         if row is None:
             await self._require_same([claim.id])
             return None
@@ -211,12 +211,12 @@ class PostgreSQLStore:
                 parts.append(write.keep)
         statement = self._text(statement)
         try:
-            ver = await self._do(lambda connection: connection.fetchval(statement, *parts))
+            ver = await self._execute(lambda connection: connection.fetchval(statement, *parts))
             if ver is not None:
                 self._acknowledged(write.id, ver)
                 return COMMITTED
-            return (await self._whose([write]))[0]
-        except _Lost as lost:
+            return (await self._find_outcomes([write]))[0]
+        except _OutcomeUnknown as lost:
             return Written(Outcome.UNKNOWN, str(lost))
 
     async def _write_all(self, writes: list[Write]) -> list[Written | Exception]:
@@ -231,11 +231,11 @@ class PostgreSQLStore:
             columns += [[one[number] for one in replies] for number in range(4)]
             try:
                 statement = self._text(_ALL_WRITES)
-                rows = await self._do(lambda connection: connection.fetch(statement, *columns))
-            except _Lost as lost:
+                rows = await self._execute(lambda connection: connection.fetch(statement, *columns))
+            except _OutcomeUnknown as lost:
                 return [Written(Outcome.UNKNOWN, str(lost))] * len(writes)
             except StoreError as error:
-                if not _is_of_one(error):
+                if not _may_succeed_separately(error):
                     return [error] * len(writes)  # nothing was written
             else:
                 written = {row["op_id"] for row in rows}
@@ -243,8 +243,8 @@ class PostgreSQLStore:
                 found: dict[bytes, Written | Exception] = {}
                 if others:
                     try:
-                        found = dict(zip((one.op_id for one in others), await self._whose(others), strict=True))
-                    except _Lost as lost:
+                        found = dict(zip((one.op_id for one in others), await self._find_outcomes(others), strict=True))
+                    except _OutcomeUnknown as lost:
                         found = {one.op_id: Written(Outcome.UNKNOWN, str(lost)) for one in others}
                     except StoreError as error:
                         found = {one.op_id: error for one in others}
@@ -254,10 +254,10 @@ class PostgreSQLStore:
                 return [found.get(write.op_id, COMMITTED) for write in writes]
         return await asyncio.gather(*(_or_error(self._write(write)) for write in writes))
 
-    async def _whose(self, writes: list[Write]) -> list[Written]:
+    async def _find_outcomes(self, writes: list[Write]) -> list[Written]:
         """Return the outcomes of writes whose version did not match. An earlier attempt may have committed."""
         parts = [write.id for write in writes], [write.op_id for write in writes]
-        rows = await self._do(lambda connection: connection.fetch(_FOUND_WRITES, *parts))
+        rows = await self._execute(lambda connection: connection.fetch(_FOUND_WRITES, *parts))
         there = {row["op_id"] for row in rows}
         if fenced := [write.id for write in writes if write.op_id not in there]:
             await self._require_same(fenced)
@@ -269,8 +269,8 @@ class PostgreSQLStore:
         Raises:
             StoreError: If a rollback was detected earlier.
         """
-        if self._older:
-            raise came_back_older(self.name, self._older)
+        if self._rollback:
+            raise rolled_back_error(self.name, self._rollback)
         return statement.replace(_STORE_ID, self._id)
 
     def _acknowledged(self, id: str, ver: int) -> None:
@@ -286,16 +286,16 @@ class PostgreSQLStore:
             StoreError: If the store was replaced or rolled back.
         """
         known = {id: self._versions.get(id, 0) for id in ids}  # read first: the query may not see later writes
-        for row in await self._repeated(lambda connection: connection.fetch(_VERSIONS, ids)):
+        for row in await self._repeatable(lambda connection: connection.fetch(_VERSIONS, ids)):
             if row["store"] != self._id:
-                raise came_back_as_another(self.name, row["store"] or "", self._id)
+                raise replaced_error(self.name, row["store"] or "", self._id)
             self._require_version(row["id"], row["ver"] or 0, known[row["id"]])
 
     def _require_version(self, id: str, found: int, known: int) -> None:
         """Record a rollback and raise `StoreError` if a row's version is below one that was acknowledged."""
         if found < known:
-            self._older = f"{id} has version {found}, and had {known}"
-            error = came_back_older(self.name, self._older)
+            self._rollback = f"{id} has version {found}, and had {known}"
+            error = rolled_back_error(self.name, self._rollback)
             self._log.error(error.args[0])
             raise error
 
@@ -307,13 +307,13 @@ class PostgreSQLStore:
         ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
         earliest = min(now for _, _, now in asked)
         try:
-            rows = await self._repeated(lambda connection: connection.fetch(_ALL_REPLIES, ids, keys))
+            rows = await self._repeatable(lambda connection: connection.fetch(_ALL_REPLIES, ids, keys))
             there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
             if there:  # rare: only retried calls have a stored reply
                 parts = [id for id, _ in there], [key for _, key in there]
-                rows = await self._repeated(lambda connection: connection.fetch(_FOUND_REPLIES, *parts))
+                rows = await self._repeatable(lambda connection: connection.fetch(_FOUND_REPLIES, *parts))
         except StoreError as error:
-            if len(asked) == 1 or not _is_of_one(error):
+            if len(asked) == 1 or not _may_succeed_separately(error):
                 return [error] * len(asked)
             return [(await self._reply_all([one]))[0] for one in asked]
         found = {(row["id"], row["key"]): (row["reply"], row["expires"]) for row in rows} if there else {}
@@ -322,30 +322,30 @@ class PostgreSQLStore:
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
         """See `Store`."""
         parts = before, *(after or (float("-inf"), "")), limit
-        rows = await self._repeated(lambda connection: connection.fetch(_DUE, *parts))
+        rows = await self._repeatable(lambda connection: connection.fetch(_DUE, *parts))
         return [(row["due"], row["id"]) for row in rows]
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
         statement = "DELETE FROM ringcast_reply WHERE expires <= $1"
-        done = await self._repeated(lambda connection: connection.execute(statement, now))
+        done = await self._repeatable(lambda connection: connection.execute(statement, now))
         return int(done.rpartition(" ")[2])
 
     async def close(self) -> None:
         """See `Store`."""
         connections, self._connections = self._connections, None
-        self._older = ""
+        self._rollback = ""
         self._versions.clear()
         if connections is not None:
             try:
-                async with asyncio.timeout(SILENCE):
+                async with asyncio.timeout(TIMEOUT):
                     await self._writes.end()
                     await self._replies.end()
             except TimeoutError:
                 pass  # pending requests fail when their connections close
             await connections.close()
 
-    async def _do(self, work: Callable[[Any], Awaitable[T]], connections: Connections | None = None) -> T:
+    async def _execute(self, work: Callable[[Any], Awaitable[T]], connections: ConnectionPool | None = None) -> T:
         """Run one statement, retrying after transient errors.
 
         Args:
@@ -360,9 +360,9 @@ class PostgreSQLStore:
         if connections is None:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
         clock = asyncio.get_running_loop().time
-        end = clock() + SILENCE
+        end = clock() + TIMEOUT
         for number in count():
-            connection = await self._take(connections)
+            connection = await self._acquire(connections)
             try:
                 if connection.is_strict:
                     async with connection.transaction(isolation="read_committed"):
@@ -370,36 +370,38 @@ class PostgreSQLStore:
                 else:
                     done = await work(connection)
             except FAILURES as error:
-                said = verdict(error)
-                if said in (Verdict.LOST, Verdict.ELSEWHERE):
+                kind = verdict(error)
+                if kind in (Verdict.LOST, Verdict.ELSEWHERE):
                     connections.expire()
                     if isinstance(error, TimeoutError):
-                        self._server.pass_over(connection)
+                        self._server.skip_host(connection)
                     if getattr(error, "sqlstate", None) in ("26000", "42P05"):
-                        self._server.mistrust()
-                connections.give(connection)
-                if said is Verdict.LOST:
-                    raise _Lost(self._words(error)) from error
-                is_last = number == TRIES - 1 or clock() > end or (said is Verdict.ELSEWHERE and number > 0)
-                if said is Verdict.REFUSED or is_last:
+                        self._server.disable_cache()
+                connections.release(connection)
+                if kind is Verdict.LOST:
+                    raise _OutcomeUnknown(self._describe(error)) from error
+                is_last = number == TRIES - 1 or clock() > end or (kind is Verdict.ELSEWHERE and number > 0)
+                if kind is Verdict.REFUSED or is_last:
                     raise self._refusal(error) from error
             except BaseException:  # cancelled: the next statement must not read this statement's response
                 connections.drop(connection)
                 raise
             else:
-                connections.give(connection)
+                connections.release(connection)
                 if not connection.is_unsure:
                     return done
                 connection.is_unsure = False
-                raise _Lost(f"{self.name}: the commit was cancelled while it waited for the synchronous standby")
-            if said is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
+                raise _OutcomeUnknown(
+                    f"{self.name}: the commit was cancelled while it waited for the synchronous standby"
+                )
+            if kind is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
                 await asyncio.sleep(random.uniform(0.2, 1.0) * min(0.005 * 2**number, 0.3))
         raise AssertionError("a last try ends in an answer or an error")
 
-    async def _take(self, connections: Connections) -> Any:
+    async def _acquire(self, connections: ConnectionPool) -> Any:
         try:
-            async with asyncio.timeout(max(SILENCE, self._server.limit)):
-                return await connections.take()
+            async with asyncio.timeout(max(TIMEOUT, self._server.limit)):
+                return await connections.acquire()
         except FAILURES as error:
             raise self._refusal(error) from error
         except ConfigError as error:
@@ -407,41 +409,41 @@ class PostgreSQLStore:
                 raise
             raise self._refusal(error) from error  # the address worked before, so the server has changed
 
-    async def _repeated(self, work: Callable[[Any], Awaitable[T]], connections: Connections | None = None) -> T:
+    async def _repeatable(self, work: Callable[[Any], Awaitable[T]], connections: ConnectionPool | None = None) -> T:
         """Run a statement that is safe to repeat, retrying once if the connection is lost.
 
         Raises:
             StoreError: If the statement failed or its outcome is unknown.
         """
         try:
-            return await self._do(work, connections)
-        except _Lost as lost:
+            return await self._execute(work, connections)
+        except _OutcomeUnknown as lost:
             if isinstance(lost.__cause__, TimeoutError):  # do not wait for a second timeout
                 raise StoreError(str(lost), certainty=NOT_SENT) from lost
         try:
-            return await self._do(work, connections)
-        except _Lost as lost:
+            return await self._execute(work, connections)
+        except _OutcomeUnknown as lost:
             raise StoreError(str(lost), certainty=NOT_SENT) from lost
 
     def _refusal(self, error: Exception) -> StoreError:
         if self._id and getattr(error, "sqlstate", "") == "42P01":  # undefined_table
-            return came_back_as_another(self.name, "", self._id)
-        return StoreError(self._words(error), certainty=NOT_SENT)
+            return replaced_error(self.name, "", self._id)
+        return StoreError(self._describe(error), certainty=NOT_SENT)
 
-    def _words(self, error: Exception) -> str:
+    def _describe(self, error: Exception) -> str:
         if isinstance(error, TimeoutError):
             return (
-                f"{self.name}: no answer within {SILENCE:.0f} s. If the server has synchronous_standby_names, look "
-                "whether that standby runs: no commit ends without it"
+                f"{self.name}: no answer within {TIMEOUT:.0f} s. If the server has synchronous_standby_names, check "
+                "that the standby is running: no commit completes without it"
             )
         return f"{self.name}: {str(error) or type(error).__name__}"
 
 
-class _Lost(Exception):
+class _OutcomeUnknown(Exception):
     """The outcome of a statement is unknown, usually because the connection ended before the response."""
 
 
-def _is_of_one(error: StoreError) -> bool:
+def _may_succeed_separately(error: StoreError) -> bool:
     """Return whether one request's data or a deadlock made a group fail, so that separate retries may succeed."""
     cause: Any = error.__cause__
     if isinstance(cause, ValueError):  # the driver could not encode a value

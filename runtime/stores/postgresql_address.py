@@ -1,12 +1,11 @@
-"""What an address of PostgreSQL says: where the servers are, who connects, and how.
+"""Translate a libpq connection URL into asyncpg arguments.
 
-People paste the address that their database's host shows them, which is made for ``psql``. The driver knows a part of
-libpq's parameters, and sends all others to the server as settings, which refuses them. So each is taken here for what
-it is: handed to the driver, done in another way, without effect on a store, or refused with its name. A parameter that
-libpq does not know is a setting of the session, such as ``search_path``.
+Hosting providers hand out URLs made for ``psql``. asyncpg knows only some of libpq's parameters and sends the rest as
+session settings, which the server rejects. Here each libpq parameter is passed to the driver, emulated, ignored or
+refused by name. Any other parameter, such as ``search_path``, is a session setting.
 
-What the address leaves open comes from libpq's environment variables (``PGHOST``, ``PGPORT``, ``PGUSER``,
-``PGPASSWORD``, ``PGDATABASE``, ``PGSSLMODE``, ``PGPASSFILE``, …), which the driver reads.
+Missing values come from libpq's environment variables (``PGHOST``, ``PGPORT``, ``PGUSER``, ``PGPASSWORD``,
+``PGDATABASE``, ``PGSSLMODE``, ``PGPASSFILE``, …).
 
 References:
     PostgreSQL documentation, "Parameter Key Words", "Environment Variables".
@@ -43,7 +42,7 @@ _DRIVERS = frozenset(
         "service",
     }
 )
-"""The driver does them; it takes most of them in no other way than in an address."""
+"""Parameters that the driver implements. It accepts most of them only in a DSN."""
 
 _FILES = frozenset({"sslcert", "sslkey", "sslrootcert", "sslcrl"})
 
@@ -63,7 +62,7 @@ _WITHOUT_EFFECT = frozenset(
         "pool_timeout",
     }
 )
-"""They change nothing that is promised: a connection that is silent for long is given up anyway."""
+"""Ignored parameters. They affect no guarantee, and unresponsive connections time out anyway."""
 
 _ONLY: Mapping[str, tuple[str, ...]] = {
     "gssencmode": ("disable", "prefer"),
@@ -79,43 +78,43 @@ _ONLY: Mapping[str, tuple[str, ...]] = {
     "require_auth": ("",),
     "hostaddr": ("",),
 }
-"""What these may say. The others would need what the driver cannot do, or a server that takes no writes."""
+"""Allowed values by parameter. Other values need a feature that the driver lacks, or a read-only server."""
 
 
 class PostgreSQLAddress:
-    """An address that was understood; its `repr` has no password.
+    """A parsed PostgreSQL address. Its `repr` omits the password.
 
     Attributes:
-        name: What people call the database: hosts and its name.
-        places: Hosts with their ports, to be tried in order; None stands for the driver's own search.
-        driver: Arguments of the driver's `connect`, besides where.
-        files: Files that the driver is to read, by the parameter that names them.
-        settings: Settings of the session.
-        begin_within: Seconds for a connection to begin, if the address says it.
-        cache: Prepared statements that a connection may keep, if the address says it.
+        name: The display name, with hosts and database.
+        places: The (host, port) pairs to try, in order. None selects the driver's default.
+        driver: Arguments for the driver's `connect`, except host and port.
+        files: Paths that the driver will read, by parameter name.
+        settings: Session settings.
+        begin_within: The connection timeout in seconds, if given.
+        cache: The size of each connection's prepared statement cache, if given.
     """
 
     def __init__(self, address: str) -> None:
-        """Understand an address.
+        """Parse an address.
 
         Raises:
-            ConfigError: If it is none, or has a parameter that cannot be done; the error names it.
+            ConfigError: If the address is invalid or has an unsupported parameter, which the error names.
         """
         url = Url(address)
-        said = dict(url.query)
+        params = dict(url.query)
         for name, takes in _ONLY.items():
-            if name in said and said[name].lower() not in takes:
+            if name in params and params[name].lower() not in takes:
                 raise _refusal(name, takes)
-        _translate(said)
-        user, password = said.pop("user", None), said.pop("password", None)
-        database = said.pop("dbname", None) or said.pop("database", None)
-        self.places = _places(url, said)
+        _translate(params)
+        user, password = params.pop("user", None), params.pop("password", None)
+        database = params.pop("dbname", None) or params.pop("database", None)
+        self.places = _places(url, params)
         self.name = _name(self.places, url.path or database or "")
-        self.begin_within = _number(said, "connect_timeout") or None
-        cache = _number(said, "statement_cache_size")
-        self.cache = 0 if said.pop("pgbouncer", "") == "true" else cache
-        verified = said.pop("channel_binding", "") == "require"
-        driver = {name: said.pop(name) for name in _DRIVERS & said.keys()}
+        self.connect_timeout = _number(params, "connect_timeout") or None
+        cache = _number(params, "statement_cache_size")
+        self.cache = 0 if params.pop("pgbouncer", "") == "true" else cache
+        verified = params.pop("channel_binding", "") == "require"
+        driver = {name: params.pop(name) for name in _DRIVERS & params.keys()}
         self.files = {name: driver[name] for name in _FILES & driver.keys() if driver[name] != "system"}
         self.driver: dict[str, Any] = {
             "dsn": f"postgresql://?{urlencode(driver, quote_via=quote)}" if driver else None,
@@ -126,27 +125,27 @@ class PostgreSQLAddress:
         if verified or driver.get("sslrootcert") == "system":
             self.driver |= _verified(driver, by="channel_binding" if verified else "sslrootcert")
         for name in (*_ONLY, *_WITHOUT_EFFECT):
-            said.pop(name, None)
-        if "options" in said:
-            said["options"] = said["options"].replace("+", " ")  # which forms write for a space
-        self.settings: dict[str, str] = said
+            params.pop(name, None)
+        if "options" in params:
+            params["options"] = params["options"].replace("+", " ")  # form encoding uses + for a space
+        self.settings: dict[str, str] = params
 
     def __repr__(self) -> str:
-        """Return its name, which holds no password."""
+        """Return the display name, which has no password."""
         return f"<{self.name}>"
 
 
-def _translate(said: dict[str, str]) -> None:
-    """Put what other programs write into libpq's words."""
-    if said.pop("ssl", "") == "true":
-        said.setdefault("sslmode", "require")
+def _translate(params: dict[str, str]) -> None:
+    """Replace other drivers' parameters with their libpq equivalents."""
+    if params.pop("ssl", "") == "true":
+        params.setdefault("sslmode", "require")
 
 
-def _places(url: Url, said: dict[str, str]) -> list[tuple[str, int] | None]:
+def _places(url: Url, params: dict[str, str]) -> list[tuple[str, int] | None]:
     hosts = list(url.hosts)
-    named, ports = said.pop("host", ""), said.pop("port", "")
+    named, ports = params.pop("host", ""), params.pop("port", "")
     if not hosts or not any(host for host, _ in hosts):
-        if not named and "service" not in said:
+        if not named and "service" not in params:
             named = os.environ.get("PGHOST", "")
         hosts = [(one, None) if "/" in one else host_and_port(one, "host") for one in named.split(",") if one]
     if not hosts:
@@ -167,8 +166,8 @@ def _name(places: list[tuple[str, int] | None], database: str) -> str:
     return f"postgresql://{shown_hosts([place for place in places if place is not None])}{path}"
 
 
-def _number(said: dict[str, str], name: str) -> int | None:
-    text = said.pop(name, "").strip()
+def _number(params: dict[str, str], name: str) -> int | None:
+    text = params.pop(name, "").strip()
     if text.removeprefix("-").isdecimal():
         return max(int(text), 0)
     if text:
@@ -177,10 +176,10 @@ def _number(said: dict[str, str], name: str) -> int | None:
 
 
 def _verified(driver: dict[str, str], by: str) -> dict[str, Any]:
-    """Return what makes the driver verify the server, by the certificates that this system trusts or the one named.
+    """Return driver arguments that verify the server's certificate against ``sslrootcert`` or the system's CAs.
 
-    The driver cannot bind a login to its channel, which keeps out whoever stands between. A certificate that is
-    verified does that, too, and is what hosts that hand out ``channel_binding=require`` have.
+    asyncpg has no channel binding. Verifying the certificate also prevents man-in-the-middle attacks, and providers
+    that hand out ``channel_binding=require`` have verifiable certificates.
     """
     if driver.get("sslmode") == "disable":
         raise ConfigError(
@@ -194,7 +193,7 @@ def _verified(driver: dict[str, str], by: str) -> dict[str, Any]:
             context.load_cert_chain(driver["sslcert"], driver.get("sslkey"), driver.get("sslpassword", ""))
     except OSError as error:
         raise ConfigError(f"postgresql://…: sslrootcert, sslcert or sslkey cannot be used: {error.strerror}") from None
-    context.set_alpn_protocols(["postgresql"])  # which sslnegotiation=direct asks for
+    context.set_alpn_protocols(["postgresql"])  # required by sslnegotiation=direct
     rest = {name: value for name, value in driver.items() if name == "sslnegotiation" or not name.startswith("ssl")}
     return {"ssl": context, "dsn": f"postgresql://?{urlencode(rest, quote_via=quote)}" if rest else None}
 

@@ -1,19 +1,18 @@
-"""The server behind an address of PostgreSQL: which one of several takes writes, and what its errors mean.
+"""Connect to the writable PostgreSQL server of an address, and classify its errors.
 
-A connection begins with one question: whether the server takes writes, and whether it is the one that was greeted.
-Between the two there may be a pooler, such as PgBouncer, which gives each transaction another connection of its own:
+The first query on a connection checks that the server is writable and detects a pooler such as PgBouncer. A pooler may
+run each transaction on a different server connection, which has two consequences:
 
-* it takes no settings of the session, and so gets none that is needed: see `SESSION`. Where the database's transactions
-  are stricter than wanted, each statement is put in a transaction that says its level;
-* a statement that was prepared on one connection is unknown on the next, or is somebody else's of the same name. So
-  none is kept prepared, which costs a round trip for each statement, unless the address says ``statement_cache_size``.
+* Session settings are lost, so no guarantee depends on `SESSION`. If the default isolation level is stricter than read
+  committed, each statement runs in a transaction with an explicit level.
+* Prepared statements cannot be reused. The statement cache is disabled unless the address sets
+  ``statement_cache_size``, at the cost of one more round trip per statement.
 
-An address may name several hosts, of which one takes writes, and another one after a fail-over. They are asked in turn,
-the one that was right last before the others, each for its share of the time.
+If an address has several hosts, each is tried with its own timeout, starting with the last one that was writable.
 
 References:
     PostgreSQL documentation, "PostgreSQL Error Codes"; "Synchronous Replication".
-    PgBouncer's documentation, "ignore_startup_parameters", "max_prepared_statements".
+    PgBouncer documentation, "ignore_startup_parameters", "max_prepared_statements".
 """
 
 from __future__ import annotations
@@ -30,131 +29,139 @@ from ringcast.errors import ConfigError
 
 from .postgresql_address import PostgreSQLAddress
 
-__all__ = ["FAILURES", "SILENCE", "PostgreSQLServer", "Verdict", "verdict"]
+__all__ = ["FAILURES", "TIMEOUT", "PostgreSQLServer", "Verdict", "verdict"]
 
-_asyncpg = cast("Any", asyncpg)  # it has no types
+_asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 ServerError: type[Exception] = _asyncpg.PostgresError
-"""What the server says of a statement, or of itself."""
+"""An error reported by the server."""
 
-# The last one: a statement meets the server's word that it shuts down, which the driver has not read to its end.
-AWAY: tuple[type[Exception], ...] = (_asyncpg.InterfaceError, OSError, TimeoutError, _asyncpg.InternalClientError)
-"""What the driver raises when the server does not answer, or not as it should."""
-FAILURES: tuple[type[Exception], ...] = (ServerError, *AWAY)
-"""All that can end a statement."""
+# InternalClientError occurs when a statement starts while the driver is processing the server's shutdown message.
+CONNECTION_ERRORS: tuple[type[Exception], ...] = (
+    _asyncpg.InterfaceError,
+    OSError,
+    TimeoutError,
+    _asyncpg.InternalClientError,
+)
+"""Errors that the driver raises for a missing or unexpected response."""
+FAILURES: tuple[type[Exception], ...] = (ServerError, *CONNECTION_ERRORS)
+"""All errors that a statement is expected to fail with."""
 
-SILENCE = 10.0
-"""Seconds that the server may take for one statement, or to let a connection begin."""
+TIMEOUT = 10.0
+"""Timeout in seconds for one statement or connection attempt."""
 
 SESSION = {
-    # What compare-and-set needs. In stricter levels, transactions that share no row but a page are refused.
+    # Enough for compare-and-set. Stricter levels can abort transactions that merely share a page.
     "default_transaction_isolation": "read committed",
-    # The time limits here are ours; a role's shorter ones would refuse what only waits for its turn.
-    "statement_timeout": str(int(SILENCE * 1000)),
+    # Override the role's timeouts, which could abort statements that are only queued.
+    "statement_timeout": str(int(TIMEOUT * 1000)),
     "lock_timeout": "0",
     "client_min_messages": "warning",  # see `_Connection`
 }
-"""Settings of a session that save trouble. Nothing that is promised depends on them, for a pooler passes none on."""
+"""Session settings that avoid needless retries. No guarantee depends on them, because poolers drop them."""
 
 POOLED = 1.0, 5.0
-"""Seconds without use, and altogether, for a connection to a pooler. It may have few for all nodes, and give each to
-one client for as long as that is connected: who keeps one keeps the others out."""
+"""Idle timeout and maximum lifetime, in seconds, of a connection to a pooler.
+
+In session mode each client occupies one of the pooler's few connections, so a long-lived client starves other nodes.
+"""
 
 _KEPT = 100
-"""Prepared statements that a connection keeps: more than there are."""
+"""Size of the prepared statement cache, which fits all of the store's statements."""
 
-_GREETING = """SELECT pg_backend_pid() AS pid, current_setting('transaction_read_only') = 'on' AS is_read_only,
+_PROBE = """SELECT pg_backend_pid() AS pid, current_setting('transaction_read_only') = 'on' AS is_read_only,
     current_setting('transaction_isolation') <> 'read committed' AS is_strict"""
 
-# The driver asks for what arrays are when it first meets them, in several statements, and has the server compile none
-# of them. A pooler may give each another connection; then they take a hundred times as long, unless in one transaction.
+# The driver introspects array types on first use, in several statements with JIT turned off. Behind a pooler these must
+# share a transaction, or they may run on different connections and take a hundred times as long.
 _TYPES = "SELECT $1::text[], $2::bytea[], $3::bigint[], $4::integer[], $5::float8[]"
 
 
 class Verdict(enum.Enum):
-    """What an error says of a statement, which was a transaction of its own."""
+    """The meaning of an error for a single-statement transaction."""
 
     REFUSED = "refused"
-    """It was not done, for what it says."""
+    """The statement had no effect, and a retry would fail too."""
     AGAIN = "again"
-    """It was not done, and may be if it is said again."""
+    """The statement had no effect, and a retry may succeed."""
     ELSEWHERE = "elsewhere"
-    """It was not done, and will not be on this connection."""
+    """The statement had no effect, and a retry needs a new connection."""
     LOST = "lost"
-    """It may have been done; the connection is over."""
+    """The outcome is unknown, and the connection is unusable."""
 
 
 def verdict(error: Exception) -> Verdict:
-    """Return what an error that ended a statement says of it."""
-    if isinstance(error, ValueError):  # the driver's own word, before it has sent anything
+    """Classify the error that a statement failed with."""
+    if isinstance(error, ValueError):  # raised by the driver before sending
         return Verdict.REFUSED
     if not isinstance(error, ServerError):
         return Verdict.LOST
-    said: Any = error
-    state = str(said.sqlstate)
-    if state in ("25006", "26000", "42P05", "25P02"):  # read-only; no such prepared statement; there is one already
+    reported: Any = error
+    state = str(reported.sqlstate)
+    # read-only; missing or duplicate prepared statement; aborted transaction
+    if state in ("25006", "26000", "42P05", "25P02"):
         return Verdict.ELSEWHERE
-    if state in ("40001", "40P01", "55P03", "57014"):  # serialization; deadlock; limits of time for locks, statements
+    if state in ("40001", "40P01", "55P03", "57014"):  # serialization; deadlock; lock timeout; statement timeout
         return Verdict.AGAIN
-    # One that shuts down says so of statements that it may have committed. 40003 is "completion unknown".
-    if state[:2] in ("57", "08") or state == "40003" or said.severity_en in ("FATAL", "PANIC"):
+    # A server that shuts down may report an error for a committed statement. 40003 is "completion unknown".
+    if state[:2] in ("57", "08") or state == "40003" or reported.severity_en in ("FATAL", "PANIC"):
         return Verdict.LOST
     return Verdict.REFUSED
 
 
 class _Connection(asyncpg.Connection):  # type: ignore[misc]
-    """A connection that notices when the server does not wait for its standby any more.
+    """A connection that detects a commit which the synchronous standby has not confirmed.
 
-    Who cancels a commit that waits for a synchronous standby, by hand or with the server's own tools, ends the waiting
-    and not the commit: the server says that it is done, and warns that the standby may not have it.
+    Cancelling a commit that waits for the standby ends only the wait. The server reports success, with a warning that
+    the standby may lack the commit.
     """
 
     is_unsure = False
-    """Whether that has happened to the last statement."""
+    """Whether the last statement's wait for the standby was cancelled."""
     is_strict = False
-    """Whether its transactions are stricter than what compare-and-set needs, so that others get in the way."""
+    """Whether the default isolation level is stricter than read committed."""
     place = 0
-    """Which host of the address it leads to."""
-    idle, lasts = 120.0, math.inf
-    """Seconds without use, and altogether, after which it is closed. What stands between forgets idle ones, too."""
+    """Index of this connection's host in the address."""
+    idle, lifetime = 120.0, math.inf
+    """Idle timeout and maximum lifetime in seconds. Firewalls and proxies also drop idle connections."""
 
-    def hear(self, _: object, message: Any) -> None:
-        """Take a notice of the server."""
-        if message.server_source_function == "SyncRepWaitForLSN":  # the text is in the server's language
+    def on_notice(self, _: object, message: Any) -> None:
+        """Handle a notice from the server."""
+        if message.server_source_function == "SyncRepWaitForLSN":  # the message text is localized
             self.is_unsure = True
 
 
 class PostgreSQLServer:
-    """Makes connections to the server that takes writes."""
+    """Opens connections to the writable server of an address."""
 
     def __init__(self, address: PostgreSQLAddress) -> None:
-        """Mean the servers of an address."""
+        """Store the address without connecting."""
         self.address = address
         self._first = 0
-        """Which host was right the last time."""
+        """Index of the host to try first."""
         self._takes_settings = True
         self._cache = address.cache
-        """Prepared statements to keep; None until it is known whether there is a pooler."""
-        self._begin_within = address.begin_within or (SILENCE if len(address.places) == 1 else SILENCE / 2)
-        self.limit = self._begin_within * len(address.places) + 1.0
+        """Size of the statement cache, or None until the first connection has checked for a pooler."""
+        self._connect_timeout = address.connect_timeout or (TIMEOUT if len(address.places) == 1 else TIMEOUT / 2)
+        self.limit = self._connect_timeout * len(address.places) + 1.0
         """Seconds that `connect` may take."""
 
     async def connect(self) -> Any:
-        """Return a new connection to a server that takes writes.
+        """Return a new connection to a writable server.
 
         Raises:
-            ConfigError: If the address has a setting that the server does not take.
-            ServerError: If it refuses.
-            InterfaceError: If there is none; or one of `FAILURES`.
+            ConfigError: If the server rejects a setting in the address.
+            ServerError: If the server refuses the connection.
+            InterfaceError: If no host is writable. Any other error in `FAILURES` is possible too.
         """
         places = self.address.places
         for name, path in self.address.files.items():
-            if not os.access(path, os.R_OK):  # the driver does not say which one
+            if not os.access(path, os.R_OK):  # the driver's error would not name the file
                 raise ConfigError(f"{self.address.name}: {name}={path}: there is no such file, or it cannot be read")
         order = [*range(self._first, len(places)), *range(self._first)]
         refusals: list[Exception] = []
         for number in order:
             try:
-                async with asyncio.timeout(self._begin_within):
+                async with asyncio.timeout(self._connect_timeout):
                     connection = await self._begin(places[number])
             except FAILURES as error:
                 refusals.append(error)
@@ -165,34 +172,34 @@ class PostgreSQLServer:
             raise refusals[0]
         raise _asyncpg.InterfaceError(f"none of its hosts takes writes: {_texts(refusals)}")
 
-    def pass_over(self, connection: Any) -> None:
-        """Ask another host first from now on: this one was silent, as one is whose standby has taken its place."""
+    def skip_host(self, connection: Any) -> None:
+        """Try the next host first from now on. This connection's host timed out and may have been replaced."""
         if connection.place == self._first:
             self._first = (self._first + 1) % len(self.address.places)
 
-    def mistrust(self) -> None:
-        """Keep no statement prepared from now on: a connection did not know its own."""
+    def disable_cache(self) -> None:
+        """Disable the statement cache on new connections, unless the address sets its size."""
         if self.address.cache is None:
             self._cache = 0
 
     async def _begin(self, place: tuple[str, int] | None) -> Any:
-        """Begin a connection to one host, with what it takes."""
-        connection = await self._greet(place)
-        if self._cache is None:  # the first one was asked without any prepared statement
+        """Connect to one host, and reconnect if it needs a different statement cache size."""
+        connection = await self._probe(place)
+        if self._cache is None:  # the first connection has no cache
             self._cache = _KEPT if connection.is_direct else 0
             if connection.is_direct:
                 await connection.close()
-                connection = await self._greet(place)
+                connection = await self._probe(place)
         if self._cache and self.address.cache is None and not connection.is_direct:
             self._cache = 0
             await connection.close()
-            connection = await self._greet(place)
+            connection = await self._probe(place)
         return connection
 
-    async def _greet(self, place: tuple[str, int] | None) -> Any:
+    async def _probe(self, place: tuple[str, int] | None) -> Any:
         connection = await self._dial(place)
         try:
-            row = await connection.fetchrow(_GREETING)
+            row = await connection.fetchrow(_PROBE)
             if row["is_read_only"]:
                 raise _asyncpg.InterfaceError(
                     "this server takes no writes: it is a standby, or default_transaction_read_only is on"
@@ -200,10 +207,10 @@ class PostgreSQLServer:
             connection.is_strict = row["is_strict"]
             connection.is_direct = row["pid"] == connection.get_server_pid()
             if not connection.is_direct:
-                connection.idle, connection.lasts = POOLED
+                connection.idle, connection.lifetime = POOLED
                 async with connection.transaction():
                     await connection.prepare(_TYPES, name="")
-            connection.add_log_listener(connection.hear)
+            connection.add_log_listener(connection.on_notice)
         except BaseException:
             connection.terminate()
             raise
@@ -214,15 +221,15 @@ class PostgreSQLServer:
             try:
                 return await self._connect(place, SESSION)
             except ServerError as error:
-                if not _is_of_a_setting(error):
+                if not _is_setting_error(error):
                     raise
         try:
             connection = await self._connect(place, {})
         except ServerError as error:
-            if _is_of_a_setting(error) and self.address.settings:
+            if _is_setting_error(error) and self.address.settings:
                 names = ", ".join(self.address.settings)
                 raise ConfigError(
-                    f"{self.address.name}: the server, or a pooler before it, does not take a parameter of the address "
+                    f"{self.address.name}: the server, or its pooler, does not take a parameter of the address "
                     f"({names}): {error}. Leave it out, or set it for the role: ALTER ROLE … SET …"
                 ) from None
             raise
@@ -236,19 +243,19 @@ class PostgreSQLServer:
                 **self.address.driver,
                 host=host,
                 port=port,
-                timeout=self._begin_within,
-                command_timeout=SILENCE,
+                timeout=self._connect_timeout,
+                command_timeout=TIMEOUT,
                 statement_cache_size=self._cache or 0,
-                target_session_attrs="any",  # a pooler may still say what the server before a fail-over was
+                target_session_attrs="any",  # a pooler may report the status from before a failover
                 server_settings={"application_name": "ringcast", **settings, **self.address.settings},
                 connection_class=_Connection,
             )
-        except ValueError as error:  # the driver's own, before it has asked anybody
+        except ValueError as error:  # raised by the driver before connecting
             raise ConfigError(f"{self.address.name}: {error}") from None
 
 
-def _is_of_a_setting(error: Exception) -> bool:
-    """Whether a connection was refused for its settings: unknown, of a wrong value, not allowed, or to a pooler."""
+def _is_setting_error(error: Exception) -> bool:
+    """Return whether the server or a pooler rejected a session setting as unknown, invalid or forbidden."""
     return str(cast("Any", error).sqlstate) in ("08P01", "42704", "22023", "42501", "55P02")
 
 

@@ -1,12 +1,10 @@
-"""The tables of a store in PostgreSQL, and what the server does with what is written there.
+"""Create the PostgreSQL store's tables, and check the server's durability settings.
 
-They are made by the first node, if its role may create them. Where an administrator makes them, or has made them, the
-right to use their rows is enough. They are found, like any table, by the ``search_path`` of the role or the address.
-
-What a server is set to decides what a save is worth. `doubts` reads it, for whoever opens the store to be told.
+The first node creates the tables if its role may. If they already exist, the role only needs privileges on their rows.
+They are found through the ``search_path`` of the role or the address.
 
 References:
-    PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the rights to create in `public`.
+    PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the right to create in `public`.
 """
 
 from __future__ import annotations
@@ -18,14 +16,15 @@ import asyncpg
 
 from ringcast.errors import NOT_SENT, StoreError
 
-__all__ = ["DURABLY", "TABLES", "doubts", "prepare"]
+__all__ = ["DURABLY", "TABLES", "durability_warnings", "prepare"]
 
-_asyncpg = cast("Any", asyncpg)  # it has no types
+_asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 DURABLY = "set_config('synchronous_commit', 'on', true)"
-"""Has the transaction that it is part of wait for the disk, and for the synchronous standby if there is one.
+"""SQL expression that makes its transaction wait for the disk and for any synchronous standby.
 
-It is said by each statement that writes, for a setting of the session is lost where a pooler stands between."""
+Each write includes it, because a pooler would drop a session setting.
+"""
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS ringcast_state (
@@ -47,7 +46,7 @@ _MISSING_RIGHTS = """SELECT string_agg(needed.need || ' ON ' || needed.name, ', 
         ('ringcast_reply', 'SELECT'), ('ringcast_reply', 'INSERT'), ('ringcast_reply', 'UPDATE'),
         ('ringcast_reply', 'DELETE'), ('ringcast_store', 'SELECT')) AS needed (name, need)
     WHERE NOT has_table_privilege(to_regclass(needed.name), needed.need)"""
-_DOUBTS = """SELECT current_setting('fsync', true) AS fsync, current_setting('full_page_writes', true) AS pages,
+_DURABILITY = """SELECT current_setting('fsync', true) AS fsync, current_setting('full_page_writes', true) AS pages,
     coalesce(current_setting('synchronous_standby_names', true), '') AS standbys,
     (SELECT count(*) FROM pg_stat_replication AS one WHERE one.state IS DISTINCT FROM 'backup' AND NOT EXISTS (
         SELECT FROM pg_replication_slots AS slot WHERE slot.active_pid = one.pid AND slot.slot_type = 'logical'
@@ -57,15 +56,15 @@ _DOUBTS = """SELECT current_setting('fsync', true) AS fsync, current_setting('fu
 
 
 async def prepare(connection: Any, store: str) -> str:
-    """Have all that a store needs, and return its id.
+    """Create missing tables, check the role's privileges, and return the store's id.
 
     Args:
-        connection: To the database.
+        connection: A connection to the database.
         store: The store's name, for errors.
 
     Raises:
-        StoreError: If this role may not; the error has what an administrator is to run.
-        PostgresError: For whatever else the server says.
+        StoreError: If the role lacks a privilege. The message contains the SQL for an administrator to run.
+        PostgresError: For any other server error.
     """
     if not await connection.fetchval(_ARE_THERE):
         await _make(connection, store)
@@ -82,7 +81,7 @@ async def prepare(connection: Any, store: str) -> str:
 async def _make(connection: Any, store: str) -> None:
     try:
         async with connection.transaction(isolation="read_committed"):
-            await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # two at once would get in their way
+            await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
             await connection.execute(TABLES)
     except (_asyncpg.InsufficientPrivilegeError, _asyncpg.InvalidSchemaNameError) as error:
         role = await connection.fetchval("SELECT quote_ident(current_user)")
@@ -95,18 +94,18 @@ async def _make(connection: Any, store: str) -> None:
 
 
 async def _name(connection: Any) -> str:
-    """Give the store its id, unless another node has done so."""
+    """Return the store's id, assigning one unless another node already has."""
     async with connection.transaction(isolation="read_committed"):
         await connection.execute(f"SELECT {DURABLY}")
         await connection.execute("INSERT INTO ringcast_store VALUES (1, $1) ON CONFLICT DO NOTHING", uuid.uuid4().hex)
         return cast("str", await connection.fetchval("SELECT id FROM ringcast_store"))
 
 
-async def doubts(connection: Any) -> list[str]:
-    """Return why what is acknowledged may be lost all the same, or may have to wait: a sentence for each reason."""
+async def durability_warnings(connection: Any) -> list[str]:
+    """Return a warning for each server setting that can lose acknowledged writes or block commits."""
     try:
-        row = await connection.fetchrow(_DOUBTS)
-    except _asyncpg.PostgresError:  # it does not say it to everybody, or is only like PostgreSQL: its owner knows
+        row = await connection.fetchrow(_DURABILITY)
+    except _asyncpg.PostgresError:  # the role may not read these, or the server is only PostgreSQL-compatible
         return []
     found: list[str] = []
     if row["fsync"] == "off":

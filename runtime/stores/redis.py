@@ -9,7 +9,7 @@ server keeps its data. Durability depends on the server's settings:
 * A failover loses the writes that the replica had not received.
 
 `open` refuses an unsuitable server (`redis_server`) and tries each operation once. Other unsafe settings are logged as
-a warning, by `open` and then by `claim` and `due`, which read them again every `LOOK` seconds.
+a warning, by `open` and then by `claim` and `due`, which read them again every `CHECK_INTERVAL` seconds.
 
 Each claim and write detects, in the same round trip, a server that is now empty, holds another store or was rolled
 back. A rolled-back store stays refused until it is closed, because the writes of new nodes would soon hide the
@@ -47,16 +47,16 @@ from .interfaces import (
     Reply,
     Write,
     Written,
-    came_back_as_another,
-    came_back_older,
+    replaced_error,
+    rolled_back_error,
 )
-from .redis_server import SETTINGS, advice, cannot, is_read_only, loses, told_by_info, wrong
+from .redis_server import SETTINGS, advice, describe_risks, is_read_only, parse_info, unsafe_settings, why_unusable
 
 __all__ = ["RedisStore"]
 
 _ConnectionPool = cast("Any", BlockingConnectionPool)  # partly untyped
 
-SILENCE = 10.0
+TIMEOUT = 10.0
 """Timeout in seconds for one command or connection attempt."""
 
 CONNECTIONS = 64
@@ -65,7 +65,7 @@ CONNECTIONS = 64
 LOADING = 3.0
 """Seconds to wait for a restarted server to load its data."""
 
-LOOK = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between checks of the server's settings, which can change at run time or with a restart."""
 
 _NEVER = 1e15
@@ -97,9 +97,9 @@ class RedisStore:
         self._pool = _ConnectionPool.from_url(
             address,
             max_connections=connections,
-            timeout=SILENCE,
-            socket_timeout=SILENCE,
-            socket_connect_timeout=SILENCE,
+            timeout=TIMEOUT,
+            socket_timeout=TIMEOUT,
+            socket_connect_timeout=TIMEOUT,
             protocol=2,  # the response format must not depend on the driver's version
             retry=Retry(NoBackoff(), 0),  # only `commit` may retry a write
         )
@@ -108,11 +108,11 @@ class RedisStore:
         """The store's id, or an empty string while the store is closed."""
         self._seen = 0
         """The highest count of claims and writes that the server has returned. A lower count means a rollback."""
-        self._older = ""
+        self._rollback = ""
         """The evidence of a rollback, if one was detected. The store refuses requests while this is set."""
-        self._look_at = 0.0
+        self._next_check = 0.0
         """Monotonic time of the next settings check."""
-        self._loses = ""  # the last message logged about the settings
+        self._risks = ""  # the last message logged about the settings
         self._log = get_logger("ringcast").bind(store=self.name)
 
     async def open(self) -> str:
@@ -121,8 +121,8 @@ class RedisStore:
         try:
             if not self._id:
                 self._id = await self._begin()
-            elif (found := await self._refused("GET", scripts.ID)) != self._id.encode():
-                raise came_back_as_another(self.name, found.decode() if found else "", self._id)
+            elif (found := await self._repeatable("GET", scripts.ID)) != self._id.encode():
+                raise replaced_error(self.name, found.decode() if found else "", self._id)
         except BaseException:
             self._is_open = was_open
             raise
@@ -130,21 +130,21 @@ class RedisStore:
 
     async def _begin(self) -> str:
         """Check that the server can keep durable state, and return the store's id."""
-        told = await self._settings()
-        if why := cannot(told):
+        info = await self._settings()
+        if why := why_unusable(info):
             raise StoreError(f"{self.name} {why}", certainty=NOT_SENT)
-        await self._refused("SET", scripts.ID, uuid.uuid4().hex, "NX")
-        found: bytes = await self._refused("GET", scripts.ID)
+        await self._repeatable("SET", scripts.ID, uuid.uuid4().hex, "NX")
+        found: bytes = await self._repeatable("GET", scripts.ID)
         self._id = found.decode()
         try:
-            await self._rehearse()
+            await self._try_operations()
         except BaseException:
             self._id = ""
             raise
-        self._warn(told)
+        self._warn(info)
         return self._id
 
-    async def _rehearse(self) -> None:
+    async def _try_operations(self) -> None:
         """Try every store operation on a temporary row.
 
         This detects an old server, missing permissions or a sharded keyspace before a real write fails halfway.
@@ -168,50 +168,50 @@ class RedisStore:
             ) from error
         finally:
             with contextlib.suppress(StoreError):
-                await self._refused("DEL", *keys)
-                await self._refused("ZREM", scripts.DUE, row)
+                await self._repeatable("DEL", *keys)
+                await self._repeatable("ZREM", scripts.DUE, row)
 
     # ---- the server's settings ---------------------------------------------------------------------
 
     async def _settings(self) -> dict[str, str]:
         """Return the server's INFO fields and settings, omitting any that this user may not read."""
-        self._look_at = monotonic() + LOOK  # set first, so that concurrent claims check only once
-        told: dict[str, str] = {}
+        self._next_check = monotonic() + CHECK_INTERVAL  # set first, so that concurrent claims check only once
+        info: dict[str, str] = {}
         try:
-            with contextlib.suppress(_Refusal, _Loading):
-                text: bytes = await self._ask("INFO")
-                told = told_by_info(text.decode("utf-8", "replace"))
-            with contextlib.suppress(_Refusal, _Loading):
+            with contextlib.suppress(_ErrorResponse, _Loading):
+                text: bytes = await self._send("INFO")
+                info = parse_info(text.decode("utf-8", "replace"))
+            with contextlib.suppress(_ErrorResponse, _Loading):
                 for name in SETTINGS:
-                    if name not in told:
-                        found: list[bytes] = await self._ask("CONFIG", "GET", name)
+                    if name not in info:
+                        found: list[bytes] = await self._send("CONFIG", "GET", name)
                         if found:
-                            told[name] = found[1].decode()
-        except _Lost as lost:
+                            info[name] = found[1].decode()
+        except _OutcomeUnknown as lost:
             raise StoreError(str(lost), certainty=NOT_SENT) from lost
-        return told
+        return info
 
-    async def _look(self) -> None:
-        """Check the settings again if the last check is more than `LOOK` seconds old."""
-        if monotonic() >= self._look_at:
+    async def _check_settings(self) -> None:
+        """Check the settings again if the last check is more than `CHECK_INTERVAL` seconds old."""
+        if monotonic() >= self._next_check:
             self._warn(await self._settings())
 
-    def _warn(self, told: dict[str, str]) -> None:
+    def _warn(self, info: dict[str, str]) -> None:
         """Log the settings that can lose acknowledged writes, once per change."""
-        if told.get("loading", "0") != "0":
+        if info.get("loading", "0") != "0":
             return  # a loading server always reports `appendonly no`
-        before, self._loses = self._loses, loses(told)
-        if self._loses and self._loses != before:
+        before, self._risks = self._risks, describe_risks(info)
+        if self._risks and self._risks != before:
             # Hosted servers and restricted users often hide settings or have replicas: log these as info.
-            (self._log.warning if wrong(told) else self._log.info)(self._loses)
+            (self._log.warning if unsafe_settings(info) else self._log.info)(self._risks)
 
     # ---- rows --------------------------------------------------------------------------------------
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
-        await self._look()
+        await self._check_settings()
         keys = scripts.ID, scripts.CLOCK, scripts.STATE + claim.id
-        found = await self._refused(*self._script(scripts.CLAIM, *keys), claim.lineage, str(claim.view), claim.owner)
+        found = await self._repeatable(*self._script(scripts.CLAIM, *keys), claim.lineage, str(claim.view), claim.owner)
         if found is None:
             return None
         self._seen = max(self._seen, found[0])
@@ -234,8 +234,8 @@ class RedisStore:
             keys.append(scripts.reply_key(write.id, one.key))
             parts += [one.key, one.reply, str(max(ceil(one.expires * 1000), 1))]
         try:
-            count: int = await self._do(*self._script(scripts.WRITE, *keys), *parts)
-        except _Lost as lost:
+            count: int = await self._execute(*self._script(scripts.WRITE, *keys), *parts)
+        except _OutcomeUnknown as lost:
             return Written(Outcome.UNKNOWN, str(lost))
         if count <= 0:
             if count < 0 and write.ver > 0:
@@ -249,28 +249,29 @@ class RedisStore:
     async def _forget(self, row: str, keep: int) -> None:
         """Delete all but a row's newest replies. Errors are ignored, because the write is already committed."""
         with contextlib.suppress(StoreError):
-            found: list[bytes] = await self._refused("ZRANGE", scripts.REPLIES + row, "0", str(-1 - keep))
+            found: list[bytes] = await self._repeatable("ZRANGE", scripts.REPLIES + row, "0", str(-1 - keep))
             names = [name.decode() for name in found]
             keys = [scripts.REPLIES + row, *(scripts.reply_key(row, name) for name in names)]
             if names:
-                await self._refused("EVAL", scripts.FORGET, str(len(keys)), *keys, *names)
+                await self._repeatable("EVAL", scripts.FORGET, str(len(keys)), *keys, *names)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`. Replies expire by the server's clock."""
         return cast(
-            "bytes | None", await self._refused(*self._script(scripts.FOUND, scripts.ID, scripts.reply_key(id, key)))
+            "bytes | None",
+            await self._repeatable(*self._script(scripts.GET_REPLY, scripts.ID, scripts.reply_key(id, key))),
         )
 
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
         """See `Store`."""
-        await self._look()
+        await self._check_settings()
         last = after or (float("-inf"), "")
         found: list[tuple[float, str]] = []
         start, page = 0, limit
         while len(found) < limit and page == limit:  # each page repeats the rows due at the cursor's time
             between = str(last[0]), f"({before!r}", str(start), str(limit)
-            asked = self._script(scripts.WAITING, scripts.ID, scripts.CLOCK, scripts.DUE)
-            parts: list[bytes] = await self._refused(*asked, *between)
+            asked = self._script(scripts.LIST_DUE, scripts.ID, scripts.CLOCK, scripts.DUE)
+            parts: list[bytes] = await self._repeatable(*asked, *between)
             rows = [(float(due), id.decode()) for id, due in zip(parts[::2], parts[1::2], strict=True)]
             found += [row for row in rows if row > last]
             page = len(rows)
@@ -284,7 +285,7 @@ class RedisStore:
     async def close(self) -> None:
         """See `Store`."""
         self._is_open = False
-        self._id = self._older = ""
+        self._id = self._rollback = ""
         self._seen = 0
         await self._pool.aclose()
 
@@ -296,11 +297,11 @@ class RedisStore:
         Raises:
             StoreError: If a rollback was detected earlier.
         """
-        if self._older:
-            raise came_back_older(self.name, self._older)
+        if self._rollback:
+            raise rolled_back_error(self.name, self._rollback)
         return "EVAL", text, str(len(keys)), *keys, self._id, str(self._seen)
 
-    async def _do(self, *command: str | bytes) -> Any:
+    async def _execute(self, *command: str | bytes) -> Any:
         """Run a command and return the response, retrying while the server is loading.
 
         Raises:
@@ -310,31 +311,31 @@ class RedisStore:
         end = monotonic() + LOADING
         while True:
             try:
-                return await self._ask(*command)
-            except _Refusal as refusal:
-                self._judge(str(refusal))
+                return await self._send(*command)
+            except _ErrorResponse as refusal:
+                self._raise_for(str(refusal))
             except _Loading as loading:
                 if monotonic() > end:
                     raise self._refusal(loading) from loading
             await asyncio.sleep(0.05)
 
-    def _judge(self, text: str) -> NoReturn:
+    def _raise_for(self, text: str) -> NoReturn:
         """Raise the exception that corresponds to an error response."""
         word, _, rest = text.partition(" ")
         if word == scripts.OTHER:
-            raise came_back_as_another(self.name, rest, self._id)
+            raise replaced_error(self.name, rest, self._id)
         if word == scripts.OLDER:
-            self._older = f"it has counted {rest} claims and writes, and had acknowledged {self._seen}"
-            error = came_back_older(self.name, self._older)
+            self._rollback = f"it has counted {rest} claims and writes, and had acknowledged {self._seen}"
+            error = rolled_back_error(self.name, self._rollback)
             self._log.error(error.args[0])
             raise error
         if word == scripts.UNDONE:
             raise StoreError(f"{self.name}: {advice(rest)}", certainty=NOT_SENT)
         if word == scripts.HALF or ("script:" in text and word != "BUSY"):  # the script's earlier steps remain
-            raise _Lost(f"{self.name}: {advice(text)}")
+            raise _OutcomeUnknown(f"{self.name}: {advice(text)}")
         raise StoreError(f"{self.name}: {advice(text)}", certainty=NOT_SENT)
 
-    async def _ask(self, *command: str | bytes) -> Any:
+    async def _send(self, *command: str | bytes) -> Any:
         """Send a command and return the response.
 
         Raises:
@@ -365,30 +366,30 @@ class RedisStore:
             await connection.send_command(*command)
             return await connection.read_response()
         except ResponseError as error:
-            raise _Refusal(str(error)) from error
+            raise _ErrorResponse(str(error)) from error
         except BusyLoadingError as error:
             raise _Loading(str(error)) from error
         except (RedisError, OSError) as error:
             await connection.disconnect(nowait=True)
-            raise _Lost(f"{self.name}: {str(error) or type(error).__name__}") from error
+            raise _OutcomeUnknown(f"{self.name}: {str(error) or type(error).__name__}") from error
         except BaseException:  # cancelled: the next command must not read this command's response
             await connection.disconnect(nowait=True)
             raise
         finally:
             await self._pool.release(connection)
 
-    async def _refused(self, *command: str | bytes) -> Any:
+    async def _repeatable(self, *command: str | bytes) -> Any:
         """Run a command that is safe to repeat, and report a lost connection as a `StoreError`."""
         try:
-            return await self._do(*command)
-        except _Lost as lost:
+            return await self._execute(*command)
+        except _OutcomeUnknown as lost:
             raise StoreError(str(lost), certainty=NOT_SENT) from lost
 
     def _refusal(self, error: BaseException) -> StoreError:
         return StoreError(f"{self.name}: {advice(str(error) or type(error).__name__)}", certainty=NOT_SENT)
 
 
-class _Refusal(Exception):
+class _ErrorResponse(Exception):
     """The server responded with an error."""
 
 
@@ -396,5 +397,5 @@ class _Loading(Exception):
     """The server is loading its data and did not run the command."""
 
 
-class _Lost(Exception):
+class _OutcomeUnknown(Exception):
     """The outcome is unknown: the connection ended before the response, or a script failed halfway."""

@@ -24,16 +24,16 @@ __all__ = [
     "CLOCK",
     "DUE",
     "FORGET",
-    "FOUND",
+    "GET_REPLY",
     "HALF",
     "ID",
+    "LIST_DUE",
     "OLDER",
     "OTHER",
     "REPLIES",
     "REPLY",
     "STATE",
     "UNDONE",
-    "WAITING",
     "WRITE",
     "reply_key",
 ]
@@ -128,12 +128,12 @@ end
 """
 """Delete replies. `KEYS`: reply index, and one key per reply. `ARGV`: the replies' names."""
 
-FOUND = f"""{_SAME}
+GET_REPLY = f"""{_SAME}
 return redis.call('GET', KEYS[2])
 """
 """Read a reply. `KEYS`: id, reply. `ARGV`: store id."""
 
-WAITING = f"""{_SAME}
+LIST_DUE = f"""{_SAME}
 local now = redis.call('HMGET', KEYS[2], 'now')[1] or 0
 if tonumber(now) < tonumber(ARGV[2]) then return redis.error_reply('OLDERSTORE ' .. now) end
 return redis.call('ZRANGE', KEYS[3], ARGV[3], ARGV[4], 'BYSCORE', 'LIMIT', ARGV[5], ARGV[6], 'WITHSCORES')

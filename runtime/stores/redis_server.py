@@ -12,12 +12,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-__all__ = ["OLDEST", "SETTINGS", "advice", "cannot", "is_read_only", "loses", "told_by_info", "wrong"]
+__all__ = [
+    "OLDEST",
+    "SETTINGS",
+    "advice",
+    "describe_risks",
+    "is_read_only",
+    "parse_info",
+    "unsafe_settings",
+    "why_unusable",
+]
 
 OLDEST = 6, 2
 """The first Redis version with ``SET … PXAT`` and ``ZRANGE … BYSCORE``."""
 
-_NOT_ITS_OWN = frozenset({"redis_version", "gcc_version"})
+_STANDARD_VERSIONS = frozenset({"redis_version", "gcc_version"})
 
 _SAFE = {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}
 """The settings that a server needs to keep every acknowledged write."""
@@ -46,38 +55,38 @@ _ADVICE = (
 """Pairs of substrings to find in an error message and the advice to append."""
 
 
-def told_by_info(text: str) -> dict[str, str]:
+def parse_info(text: str) -> dict[str, str]:
     """Parse an INFO response. Settings also appear under their CONFIG names."""
-    told: dict[str, str] = {}
+    info: dict[str, str] = {}
     for line in text.splitlines():
         name, colon, value = line.partition(":")
         if colon and not name.startswith("#"):
-            told[name] = value.strip()
-    if "aof_enabled" in told:
-        told["appendonly"] = "yes" if told["aof_enabled"] == "1" else "no"
-    if "maxmemory_policy" in told:
-        told["maxmemory-policy"] = told["maxmemory_policy"]
-    return told
+            info[name] = value.strip()
+    if "aof_enabled" in info:
+        info["appendonly"] = "yes" if info["aof_enabled"] == "1" else "no"
+    if "maxmemory_policy" in info:
+        info["maxmemory-policy"] = info["maxmemory_policy"]
+    return info
 
 
-def cannot(told: Mapping[str, str]) -> str:
+def why_unusable(info: Mapping[str, str]) -> str:
     """Return why a server cannot keep durable state and how to fix that, or an empty string if it can."""
-    version = told.get("redis_version", "")
+    version = info.get("redis_version", "")
     numbers = tuple(int(part) for part in re.findall(r"\d+", version)[:2])
-    is_another = any(name.endswith("_version") and name not in _NOT_ITS_OWN for name in told)
+    is_another = any(name.endswith("_version") and name not in _STANDARD_VERSIONS for name in info)
     if numbers and numbers < OLDEST and not is_another:
         return f"is Redis {version}, and the store needs {'.'.join(map(str, OLDEST))} or later: use a newer server"
-    if told.get("cluster_enabled") == "1" or told.get("redis_mode") == "cluster":
+    if info.get("cluster_enabled") == "1" or info.get("redis_mode") == "cluster":
         return (
             "is a Redis Cluster (cluster-enabled yes), where a row and its replies would lie on different servers: use "
             "a single server with replicas, or postgresql://"
         )
-    if told.get("role") == "slave":
-        master = f"{told.get('master_host', '?')}:{told.get('master_port', '?')}"
+    if info.get("role") == "slave":
+        master = f"{info.get('master_host', '?')}:{info.get('master_port', '?')}"
         return f"is a replica, and what is written to it is lost: use its master, {master}"
     # An evicted row looks like a new actor, so the loss would go unnoticed. The volatile-* policies evict only replies.
-    policy = told.get("maxmemory-policy", "")
-    if policy.startswith("allkeys-") and told.get("maxmemory") != "0":
+    policy = info.get("maxmemory-policy", "")
+    if policy.startswith("allkeys-") and info.get("maxmemory") != "0":
         return (
             "deletes saved actors when its memory is full: set maxmemory-policy noeviction "
             f"(it is {policy}), or use another server"
@@ -85,24 +94,28 @@ def cannot(told: Mapping[str, str]) -> str:
     return ""
 
 
-def wrong(told: Mapping[str, str]) -> list[str]:
+def unsafe_settings(info: Mapping[str, str]) -> list[str]:
     """Return a correction for each setting that is known to be unsafe."""
     required = _SAFE | _SAFE_DEFAULTS
-    return [f"{name} {safe} (it is {told[name]})" for name, safe in required.items() if told.get(name, safe) != safe]
+    return [f"{name} {safe} (it is {info[name]})" for name, safe in required.items() if info.get(name, safe) != safe]
 
 
-def loses(told: Mapping[str, str]) -> str:
+def describe_risks(info: Mapping[str, str]) -> str:
     """Return a message about unsafe settings, hidden settings and replicas, or an empty string if there are none."""
-    found = wrong(told)
-    silent = [f"{name} {safe}" for name, safe in _SAFE.items() if name not in told]
-    said: list[str] = []
+    found = unsafe_settings(info)
+    hidden = [f"{name} {safe}" for name, safe in _SAFE.items() if name not in info]
+    messages: list[str] = []
     if found:
-        said.append(f"this Redis server may lose acknowledged state: set {', '.join(found)}, or use postgresql://")
-    if silent:
-        said.append(f"this Redis server does not tell all of its settings: make sure that it has {', '.join(silent)}")
-    if told.get("connected_slaves", "0") != "0":
-        said.append("this Redis server replicates asynchronously (replicaof): a failover may lose acknowledged state")
-    return "; ".join(said)
+        messages.append(f"this Redis server may lose acknowledged state: set {', '.join(found)}, or use postgresql://")
+    if hidden:
+        messages.append(
+            f"this Redis server does not tell all of its settings: make sure that it has {', '.join(hidden)}"
+        )
+    if info.get("connected_slaves", "0") != "0":
+        messages.append(
+            "this Redis server replicates asynchronously (replicaof): a failover may lose acknowledged state"
+        )
+    return "; ".join(messages)
 
 
 def advice(text: str) -> str:

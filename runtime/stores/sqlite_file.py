@@ -1,13 +1,12 @@
-"""The work on one SQLite file: what is asked for is done in groups, each in one transaction.
+"""Run groups of jobs on an SQLite file, one transaction per group.
 
-If one part of a group fails, the group is undone and each part tried by itself.
+If a job fails, the group is rolled back and each job is retried separately.
 
-Several processes share the file by its lock. Whoever has it may be stopped (SIGSTOP): the others then wait
-for `busy` seconds and refuse, with nothing written.
+Processes share the file through its lock. If the lock holder is suspended (SIGSTOP), the others wait for `busy` seconds
+and then fail without writing.
 
-An fsync that fails leaves it open whether the transaction will be there after a crash; that is an unknown
-outcome, and the write is said again (`commit`). A full disk is not: the transaction's last frame, which
-makes it valid, was not written.
+After a failed fsync the outcome is unknown, and `commit` retries the write. A full disk is a definite failure, because
+the transaction's commit frame was not written.
 
 References:
     SQLite documentation, "Write-Ahead Logging" and "PRAGMA synchronous".
@@ -32,8 +31,8 @@ from ringcast.errors import NOT_SENT, StoreError
 from .interfaces import Write, Written
 from .sqlite_errors import advice
 from .sqlite_jobs import PARAMETERS, TABLES, Answer, Job, write_row, write_rows
-from .sqlite_location import Astray, LogLost, Place
-from .sqlite_mark import is_settled, mark, not_whole
+from .sqlite_location import FileChanged, FileGuard, LogLost
+from .sqlite_mark import is_settled, mark, why_incomplete
 
 __all__ = ["CHECKPOINT", "SQLiteFile"]
 
@@ -43,49 +42,49 @@ OLDEST = 3, 24, 0
 """The first version of SQLite that has `ON CONFLICT DO UPDATE`."""
 
 CHECKPOINT = 800
-"""Pages of the log, about, from which on it is copied back."""
+"""Estimated WAL size in pages at which the store runs a checkpoint."""
 
 SPILL = 8000
-"""Pages of the log from which on SQLite copies it back by itself, in the middle of a commit, and without a mark."""
+"""WAL size in pages at which SQLite checkpoints by itself, during a commit and without marking the file."""
 
 _ROWS_MAX = 256
-"""Rows that one statement writes, at most; before 3.32 SQLite takes fewer parameters than that needs."""
+"""Maximum rows per statement. Before SQLite 3.32, the parameter limit forces a lower number."""
 
 _LEFT_OPEN = frozenset({sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_INTERNAL})
-"""Errors that a statement may end with although it was committed, if it is a transaction of its own."""
+"""Errors after which an autocommit statement may nevertheless have committed."""
 
 
 _opening = threading.Lock()
-"""One file at a time: who looks at one that another thread is about to lock would take that lock; see `sqlitemark`."""
+"""Serializes opening. Inspecting a file could release a lock that another thread just took; see `sqlite_mark`."""
 
 
 class SQLiteFile:
-    """One connection. It may be used by any thread, by one at a time."""
+    """A connection to the store's file. Any thread may use it, but only one at a time."""
 
     def __init__(self, path: Path, name: str, busy: float) -> None:
-        """Mean a file; see `SQLiteStore`."""
+        """Configure the file without opening it; see `SQLiteStore`."""
         self.groups = 0
-        """Transactions that were committed."""
+        """Number of committed transactions."""
         self.pages = 0
-        """Pages that were written into the log since it was copied back, about."""
+        """Estimated pages written to the WAL since the last checkpoint."""
         self.last = 0.0
-        """Seconds that the last commit took, with what was written in it; 0.0 if the last group only read."""
+        """Duration of the last transaction in seconds, or 0.0 if the last group only read."""
         self.path = path
-        """Where it is, without links once it is open."""
+        """The file's path. `open` resolves symbolic links."""
         self._named = path
         self._name = name
         self._busy = busy
         self._random = random.Random()
         self._connection: sqlite3.Connection
-        self._place: Place | None = None
-        """Where it is; None in memory."""
+        self._guard: FileGuard | None = None
+        """Detects that the file was deleted or replaced. None for an in-memory database."""
         self._rows_max = _ROWS_MAX
 
     def open(self) -> None:
-        """Open the file, and make in it what is not there.
+        """Open the file and create any missing tables.
 
         Raises:
-            StoreError: If it cannot be opened, or is not whole.
+            StoreError: If the file cannot be opened or is incomplete.
         """
         if sqlite3.sqlite_version_info < OLDEST:
             raise self.refusal(
@@ -94,10 +93,10 @@ class SQLiteFile:
             )
         try:
             self._named.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            if str(self._named) != ":memory:":  # which SQLite takes for none
-                self.path = self._named.resolve()  # beside that is the log, and it is there in another folder, too
+            if str(self._named) != ":memory:":  # SQLite's name for an in-memory database
+                self.path = self._named.resolve()  # the WAL lies beside a link's target; also survives chdir
             with _opening:
-                if why := not_whole(self.path):
+                if why := why_incomplete(self.path):
                     raise self.refusal(why)
                 self._connection = self._opened()
             most = self._connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER) // PARAMETERS
@@ -106,11 +105,11 @@ class SQLiteFile:
             raise self.refusal(f"cannot be opened: {advice(error, self.path)}") from error
 
     def _opened(self) -> sqlite3.Connection:
-        # `_patiently` waits, not SQLite.
+        # `_retry_busy` waits, not SQLite.
         connection = sqlite3.connect(self.path, isolation_level=None, timeout=0, check_same_thread=False)
         try:
-            # SQLite itself does not wait here while another process sets the file up, or mends it after a kill.
-            mode = self._patiently(lambda: connection.execute("PRAGMA journal_mode = WAL").fetchone()[0])
+            # SQLite's busy timeout does not apply while another process initializes or recovers the file.
+            mode = self._retry_busy(lambda: connection.execute("PRAGMA journal_mode = WAL").fetchone()[0])
             if mode not in ("wal", "memory"):
                 raise self.refusal(
                     f"cannot have a log of its own (journal_mode = WAL): SQLite leaves it at {mode}, as on file "
@@ -119,137 +118,137 @@ class SQLiteFile:
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not reach the disk
             connection.execute(f"PRAGMA wal_autocheckpoint = {SPILL}")
-            self._patiently(lambda: connection.execute("BEGIN IMMEDIATE"))
+            self._retry_busy(lambda: connection.execute("BEGIN IMMEDIATE"))
             for table in TABLES:
                 connection.execute(table)
             connection.execute("INSERT OR IGNORE INTO ringcast_store VALUES (1, ?)", (uuid.uuid4().hex,))
             connection.execute("COMMIT")
             if mode == "wal":
                 try:
-                    mark(connection, self.path, self._patiently)
+                    mark(connection, self.path, self._retry_busy)
                 except sqlite3.Error as error:
-                    if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_FULL:  # then it can still be read
+                    if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_FULL:  # a full disk still allows reads
                         raise
-                self._place = Place(self.path, connection)
+                self._guard = FileGuard(self.path, connection)
         except BaseException:
             connection.close()
             raise
         return connection
 
     def close(self) -> None:
-        """Close the file. SQLite then copies its log back, and deletes what has the log's name.
+        """Close the connection, which makes SQLite checkpoint and delete the WAL.
 
-        If there is another file by now, neither must happen to that one: then the connection ends with the process.
+        If that is unsafe, for example because the file was replaced, leak the connection until the process exits.
         """
         if self._is_fit_to_close():
             self._connection.close()
         else:
-            import ctypes  # takes a while, and is hardly ever needed
+            import ctypes  # slow to import and rarely needed
 
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._connection))
 
     def _is_fit_to_close(self) -> bool:
-        if self._place is None:
+        if self._guard is None:
             return True
         try:
-            with contextlib.suppress(LogLost):  # SQLite still has it
-                self._place.look()
-        except (Astray, sqlite3.Error):
+            with contextlib.suppress(LogLost):  # SQLite still has the deleted WAL open
+                self._guard.check()
+        except (FileChanged, sqlite3.Error):
             return False
-        return is_settled(self._connection, self.path, self._patiently)
+        return is_settled(self._connection, self.path, self._retry_busy)
 
-    def at_once(self, group: list[Job]) -> list[Answer] | None:
-        """Do a group in one transaction, unless another process is in the way: then None, and nothing was done."""
-        return self._together(group, is_patient=False)
+    def try_run(self, group: list[Job]) -> list[Answer] | None:
+        """Run a group without waiting for locks. Return None if nothing was done and `run` must retry it."""
+        return self._together(group, may_wait=False)
 
-    def in_turn(self, group: list[Job]) -> list[Answer]:
-        """Do a group in one transaction, or one by one if that fails; wait for other processes."""
+    def run(self, group: list[Job]) -> list[Answer]:
+        """Run a group in one transaction, or job by job if that fails. Wait for other processes' locks."""
         answers = self._together(group)
         if answers is None:
             answers = [answer for job in group for answer in self._together([job]) or ()]
         return answers
 
-    def copy_back(self) -> None:
-        """Copy the log's pages back into the file, unless others prevent it or somebody has turned it off."""
+    def checkpoint(self) -> None:
+        """Checkpoint the WAL, unless another process prevents it or checkpoints are disabled."""
         self.pages = 0
-        with contextlib.suppress(sqlite3.Error, OSError, Astray):  # the log goes on growing, as it does beside a reader
+        with contextlib.suppress(sqlite3.Error, OSError, FileChanged):  # the WAL just grows until the next checkpoint
             is_on = self._connection.execute("PRAGMA wal_autocheckpoint").fetchone()[0]
-            if is_on and self._place is not None:
-                self._place.look()
-                mark(self._connection, self.path, self._patiently)
-                self._place.was_written()
+            if is_on and self._guard is not None:
+                self._guard.check()
+                mark(self._connection, self.path, self._retry_busy)
+                self._guard.was_written()
 
     def refusal(self, why: str) -> StoreError:
-        """Return what says that something was surely not done."""
+        """Return the error for a request that had no effect."""
         return StoreError(f"{self._name} {why}", certainty=NOT_SENT)
 
     def _refused(self, error: Exception) -> StoreError:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_FULL:
-            self.pages = max(self.pages, CHECKPOINT)  # the log may have taken the room: it is copied back next
-        return self.refusal(str(error) if isinstance(error, Astray) else f"refused: {advice(error, self.path)}")
+            self.pages = max(self.pages, CHECKPOINT)  # force a checkpoint, since the WAL may have filled the disk
+        return self.refusal(str(error) if isinstance(error, FileChanged) else f"refused: {advice(error, self.path)}")
 
-    def _together(self, group: list[Job], *, is_patient: bool = True) -> list[Answer] | None:
-        """Do a group; return None if none of it was done, and it is to be tried in another way."""
+    def _together(self, group: list[Job], *, may_wait: bool = True) -> list[Answer] | None:
+        """Run a group in one transaction. Return None if nothing was done and the caller must retry."""
         connection = self._connection
         if len(group) == 1 and (row := group[0].row) is not None:
-            return self._alone(group[0], row, is_patient=is_patient)
+            return self._alone(group[0], row, may_wait=may_wait)
         pages = sum(job.pages for job in group)
         self.last = 0.0
         began = perf_counter()
         try:
             if pages:
-                if is_patient:
-                    self._patiently(partial(connection.execute, "BEGIN IMMEDIATE"))
-                    began = perf_counter()  # what others have kept us waiting says nothing of the disk
+                if may_wait:
+                    self._retry_busy(partial(connection.execute, "BEGIN IMMEDIATE"))
+                    began = perf_counter()  # exclude the wait for the lock
                 else:
                     connection.execute("BEGIN IMMEDIATE")
-            if self._place is not None:
-                self._place.look()
-            answers = self._answers(group, is_patient=is_patient)
+            if self._guard is not None:
+                self._guard.check()
+            answers = self._answers(group, may_wait=may_wait)
         except Exception as error:
             self._undo()
-            if len(group) > 1 or (not is_patient and _is_busy(error)):
+            if len(group) > 1 or (not may_wait and _is_busy(error)):
                 return None
-            return [(group[0].told, None, self._refused(error))]
+            return [(group[0].callback, None, self._refused(error))]
         if pages:
             try:
                 connection.execute("COMMIT")
             except sqlite3.Error as error:
                 self._undo()
                 if error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_FULL:
-                    return [(job.told, None, self._refused(error)) for job in group]
+                    return [(job.callback, None, self._refused(error)) for job in group]
                 return [self._unknown(job, f"the commit failed: {error}") for job in group]
             self.groups += 1
             self.pages += pages
             self.last = perf_counter() - began
         return answers
 
-    def _alone(self, job: Job, row: Write, *, is_patient: bool) -> list[Answer] | None:
-        """Write one row, by a statement that is a transaction of its own."""
+    def _alone(self, job: Job, row: Write, *, may_wait: bool) -> list[Answer] | None:
+        """Write one row with an autocommit statement."""
         began = self.last = 0.0
 
         def work() -> Written:
             nonlocal began
-            if self._place is not None:
-                self._place.look()
-            began = perf_counter()  # what others have kept us waiting says nothing of the disk
+            if self._guard is not None:
+                self._guard.check()
+            began = perf_counter()  # exclude the wait for the lock
             return write_row(row, self._connection)
 
         try:
-            written = self._patiently(work) if is_patient else work()
+            written = self._retry_busy(work) if may_wait else work()
         except Exception as error:
-            if not is_patient and _is_busy(error):
+            if not may_wait and _is_busy(error):
                 return None
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LEFT_OPEN:
                 return [self._unknown(job, f"the commit failed: {error}")]
-            return [(job.told, None, self._refused(error))]
+            return [(job.callback, None, self._refused(error))]
         self.groups += 1
         self.pages += job.pages
         self.last = perf_counter() - began
-        return [(job.told, written, None)]
+        return [(job.callback, written, None)]
 
-    def _answers(self, group: list[Job], *, is_patient: bool) -> list[Answer]:
-        """Do a group's parts in their order, writes of rows that follow one another by one statement."""
+    def _answers(self, group: list[Job], *, may_wait: bool) -> list[Answer]:
+        """Run a group's jobs in order, combining consecutive plain writes into one statement."""
         connection = self._connection
         answers: list[Answer] = []
         rows: list[tuple[Job, Write]] = []
@@ -260,8 +259,8 @@ class SQLiteFile:
             if rows:
                 self._write_rows(rows, answers)
                 rows = []
-            result = self._patiently(partial(job.work, connection)) if is_patient else job.work(connection)
-            answers.append((job.told, result, None))
+            result = self._retry_busy(partial(job.work, connection)) if may_wait else job.work(connection)
+            answers.append((job.callback, result, None))
         if rows:
             self._write_rows(rows, answers)
         return answers
@@ -270,10 +269,10 @@ class SQLiteFile:
         for start in range(0, len(rows), self._rows_max):
             part = rows[start : start + self._rows_max]
             found = write_rows(self._connection, [row for _, row in part])
-            answers.extend((job.told, written, None) for (job, _), written in zip(part, found, strict=True))
+            answers.extend((job.callback, written, None) for (job, _), written in zip(part, found, strict=True))
 
-    def _patiently(self, work: Callable[[], T]) -> T:
-        """Do what other processes may be in the way of, which does nothing then: again until `busy` is over."""
+    def _retry_busy(self, work: Callable[[], T]) -> T:
+        """Call `work`, retrying for up to `busy` seconds while the database is locked."""
         end = time.monotonic() + self._busy
         pause = 0.0002
         while True:
@@ -282,7 +281,7 @@ class SQLiteFile:
             except sqlite3.OperationalError as error:
                 if not _is_busy(error) or time.monotonic() > end:
                     raise
-            time.sleep(pause * self._random.uniform(0.5, 1.5))  # in step, two processes would meet again
+            time.sleep(pause * self._random.uniform(0.5, 1.5))  # jitter keeps processes from colliding again
             pause = min(pause * 1.5, 0.01)
 
     def _undo(self) -> None:
@@ -292,8 +291,8 @@ class SQLiteFile:
 
     def _unknown(self, job: Job, why: str) -> Answer:
         if job.if_unknown is None:
-            return job.told, None, self.refusal(why)
-        return job.told, job.if_unknown(why), None
+            return job.callback, None, self.refusal(why)
+        return job.callback, job.if_unknown(why), None
 
 
 def _is_busy(error: Exception) -> bool:

@@ -1,6 +1,6 @@
-"""What there is to do in an SQLite file: jobs, and the statements that they are done with.
+"""The SQLite store's jobs and SQL statements.
 
-They keep to what SQLite 3.24 knows: among others there is no `RETURNING`, which came with 3.35.
+The statements must work on SQLite 3.24. In particular they cannot use `RETURNING`, which needs 3.35.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from .interfaces import COMMITTED, FENCED, Claim, Claimed, Outcome, Told, Write, Written
-from .sqlite_mark import BEGINNING
+from .sqlite_mark import PADDING_TABLE
 
 if TYPE_CHECKING:
     from ringcast.errors import StoreError
@@ -46,7 +46,7 @@ TABLES = (
     """CREATE TRIGGER IF NOT EXISTS ringcast_unclaimed AFTER INSERT ON ringcast_state WHEN new.view < 0
         BEGIN SELECT RAISE(ABORT, 'a row is written that nobody has claimed'); END""",
     "CREATE TABLE IF NOT EXISTS ringcast_store (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL)",
-    BEGINNING,
+    PADDING_TABLE,
 )
 _CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES (?, 1, ?, ?, ?)
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
@@ -64,29 +64,31 @@ _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < ? A
 _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, due, lineage, view, owner) VALUES {}
     ON CONFLICT (id) DO UPDATE SET ver = ver + 1, op_id = excluded.op_id, schema = excluded.schema,
     payload = excluded.payload, due = excluded.due WHERE old.ver = excluded.ver"""
-"""Written so, each row is looked up once; by `UPDATE … FROM` it takes a third longer. All of them are there, for they
-were claimed, and `TABLES` has a trigger that refuses the statement if one is not."""
+"""Update many rows with an upsert, which looks up each row once. `UPDATE … FROM` takes a third longer.
+
+Claimed rows always exist. If one is missing, a trigger in `TABLES` aborts the statement.
+"""
 _ROW = "(?,?,?,?,?,?,'',-1,'')"
 PARAMETERS = _ROW.count("?")
-"""Parameters for each row that is written by one statement."""
+"""Number of parameters per row in a multi-row write."""
 
 
 @dataclass(slots=True)
 class Job:
-    """Something to do."""
+    """One operation on the database."""
 
     work: Callable[[sqlite3.Connection], Any]
-    """Does it; of what is a `row` nothing is left to do."""
-    told: Told[Any]
-    """Is told the result, on the loop's thread."""
+    """Performs the operation. Unused if `row` is set."""
+    callback: Told[Any]
+    """Receives the result on the loop's thread."""
     pages: int = 0
-    """Pages of the log that it takes, about; 0 if it only reads."""
+    """Estimated WAL pages written, or 0 for a read."""
     if_unknown: Callable[[str], Any] | None = None
-    """Makes the result of an unknown outcome; None if that is an error."""
+    """Builds the result for an unknown outcome. If None, an unknown outcome is an error."""
     is_short: bool = True
-    """Whether it reads and writes a row or two."""
+    """Whether the job touches only a few rows, so that it may run on the loop's thread."""
     row: Write | None = None
-    """What it is, if it is no more than the write of one row: such are written together."""
+    """The write, if the job is a plain write without replies. Such writes can share a statement."""
 
 
 Answer = tuple[Told[Any], Any, "StoreError | None"]
@@ -97,39 +99,39 @@ def store_id(connection: sqlite3.Connection) -> str:
     return cast("str", connection.execute("SELECT id FROM ringcast_store").fetchone()[0])
 
 
-def claiming(claim: Claim, told: Told[Claimed | None]) -> Job:
-    """Return the job that is a claim."""
+def claiming(claim: Claim, callback: Told[Claimed | None]) -> Job:
+    """Return a job that claims a row."""
 
     def work(connection: sqlite3.Connection) -> Claimed | None:
         parts = claim.id, claim.lineage, claim.view, claim.owner
         if not connection.execute(_CLAIM, parts).rowcount:
             return None
-        rows = connection.execute(_CLAIMED, (claim.id,)).fetchall()  # all of it: an open cursor would hold the lock
+        rows = connection.execute(_CLAIMED, (claim.id,)).fetchall()  # an unfinished cursor would hold the lock
         return Claimed(*rows[0])
 
-    return Job(work, told, pages=2)
+    return Job(work, callback, pages=2)
 
 
-def writing(write: Write, told: Told[Written]) -> Job:
-    """Return the job that is a write."""
-    # The row's own, those that it spills over, those of the index of reminders, and of each reply and its indexes.
+def writing(write: Write, callback: Told[Written]) -> Job:
+    """Return a job that writes a row."""
+    # Count the row's page, its overflow pages, the reminder index, and each reply with its indexes.
     pages = 1 + len(write.payload or b"") // _PAGE
     if write.due is not None:
         pages += 2
     if not write.replies:
-        return Job(_nothing, told, pages, _is_unknown, True, write)
-    return Job(partial(write_row, write), told, pages + 3 * len(write.replies), _is_unknown)
+        return Job(_nothing, callback, pages, _is_unknown, True, write)
+    return Job(partial(write_row, write), callback, pages + 3 * len(write.replies), _is_unknown)
 
 
-def replying(id: str, key: str, now: float, told: Told[bytes | None]) -> Job:
-    """Return the job that looks for a remembered reply."""
+def replying(id: str, key: str, now: float, callback: Told[bytes | None]) -> Job:
+    """Return a job that looks up a stored reply."""
 
     def work(connection: sqlite3.Connection) -> bytes | None:
         statement = "SELECT reply FROM ringcast_reply WHERE id = ? AND key = ? AND expires > ?"
         found = connection.execute(statement, (id, key, now)).fetchone()
         return None if found is None else cast("bytes", found[0])
 
-    return Job(work, told)
+    return Job(work, callback)
 
 
 def due(
@@ -140,7 +142,7 @@ def due(
 
 
 def prune(now: float, connection: sqlite3.Connection) -> int:
-    """Forget replies that have expired; return how many."""
+    """Delete expired replies and return their number."""
     return connection.execute("DELETE FROM ringcast_reply WHERE expires <= ?", (now,)).rowcount
 
 
@@ -153,7 +155,7 @@ def _is_unknown(why: str) -> Written:
 
 
 def write_row(write: Write, connection: sqlite3.Connection) -> Written:
-    """Write a row by one statement, and the replies to remember with it."""
+    """Write one row and its replies."""
     parts = write.op_id, write.schema, write.payload, write.due, write.id, write.ver
     if connection.execute(_WRITE, parts).rowcount:
         if write.replies:
@@ -163,20 +165,20 @@ def write_row(write: Write, connection: sqlite3.Connection) -> Written:
 
 
 def _found(write: Write, connection: sqlite3.Connection) -> Written:
-    """Return what became of a write that a row did not take: it may have it already."""
+    """Return a write's outcome by checking whether the row holds its `op_id`."""
     found = connection.execute("SELECT op_id FROM ringcast_state WHERE id = ?", (write.id,)).fetchone()
     return COMMITTED if found is not None and found[0] == write.op_id else FENCED
 
 
 def write_rows(connection: sqlite3.Connection, rows: list[Write]) -> Sequence[Written]:
-    """Write rows by one statement: while it runs, other threads do."""
-    if len(rows) == 1 or len({row.id for row in rows}) < len(rows):  # of two of one row, either might be taken
+    """Write several rows with one statement, during which the GIL is released."""
+    if len(rows) == 1 or len({row.id for row in rows}) < len(rows):  # writes of the same row must run in order
         return [write_row(row, connection) for row in rows]
     parts: list[Any] = []
     for row in rows:
         parts += (row.id, row.ver, row.op_id, row.schema, row.payload, row.due)
-    size = 1 << (len(rows) - 1).bit_length()  # few sizes, so the statements are there
-    parts += (rows[-1].id, -1, None, 0, None, None) * (size - len(rows))  # of no row is this the version
+    size = 1 << (len(rows) - 1).bit_length()  # pad to a power of two to hit the statement cache
+    parts += (rows[-1].id, -1, None, 0, None, None) * (size - len(rows))  # version -1 matches no row
     if connection.execute(_ROWS.format(",".join([_ROW] * size)), parts).rowcount == len(rows):
         return [COMMITTED] * len(rows)
     return [_found(row, connection) for row in rows]

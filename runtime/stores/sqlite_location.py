@@ -1,9 +1,9 @@
-"""The place of an SQLite file that is in use: whether the file there is still the one that was opened.
+"""Detect that an open SQLite file was deleted, replaced or overwritten.
 
-SQLite goes on writing to a file that was deleted, replaced or written over, and says nothing; what is saved then is
-lost. So each transaction looks at the place first. That is one question to the system, for the file itself is written
-only when its log is copied back: as long as it has the same time, nobody has touched it. Otherwise its mark tells
-(`sqlitemark`)."""
+SQLite silently keeps writing to such a file, and those writes are lost. Each transaction therefore checks the path
+first. One `stat` call is usually enough, because only checkpoints modify the main file. If the modification time has
+changed, the marks in the header decide (`sqlite_mark`).
+"""
 
 from __future__ import annotations
 
@@ -12,71 +12,71 @@ import sqlite3
 from pathlib import Path
 from time import monotonic
 
-from .sqlite_mark import is_its_own
+from .sqlite_mark import is_same_file
 
-__all__ = ["Astray", "LogLost", "Place"]
+__all__ = ["FileChanged", "FileGuard", "LogLost"]
 
-LOOK = 1.0
-"""Seconds between two looks whether the log is still there."""
+CHECK_INTERVAL = 1.0
+"""Seconds between checks that the WAL still exists."""
 
-_WHAT = (
-    "while this node has it open, so nothing more is written. Stop all nodes that use it, put the file there that is "
-    "to be used, without the -wal and -shm of another one, and start them again"
+_ADVICE = (
+    "while this node has it open, so nothing more is written. Stop all nodes that use it, put the right file in "
+    "place, without another file's -wal and -shm, and start them again"
 )
 
 
-class Astray(Exception):
+class FileChanged(Exception):
     """The file is not the one that was opened."""
 
 
-class LogLost(Astray):
-    """It is, but its log is gone."""
+class LogLost(FileChanged):
+    """The main file is intact, but its WAL was deleted."""
 
 
-class Place:
-    """Where a file was when it was opened."""
+class FileGuard:
+    """Checks that a path still refers to the file that a connection opened."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
-        """Remember what is there now; the connection has it open."""
+        """Record the inode and modification time of the connection's file."""
         self._path = path
         self._connection = connection
         self._where = os.fspath(path)
         self._log = f"{path}-wal"
         self._is_lost = False
-        self._look_at_log = monotonic() + LOOK
+        self._next_log_check = monotonic() + CHECK_INTERVAL
         self._inode = os.stat(path).st_ino
         self._written = 0
         self.was_written()
 
     def was_written(self) -> None:
-        """Remember when the file was written last: this node has just done so."""
+        """Record the modification time after this node has written to the main file."""
         self._written = os.stat(self._where).st_mtime_ns
 
-    def look(self) -> None:
-        """Look at the file, and now and then at its log.
+    def check(self) -> None:
+        """Check the file, and every `CHECK_INTERVAL` seconds its WAL.
 
         Raises:
-            Astray: If it is another one: what is written now would be lost.
+            Astray: If a write would be lost because either was deleted or the file was replaced.
         """
         try:
             there = os.stat(self._where)
         except OSError as error:
-            raise Astray(f"was deleted {_WHAT}") from error
+            raise FileChanged(f"was deleted {_ADVICE}") from error
         if there.st_mtime_ns != self._written or there.st_ino != self._inode:
-            self._look_closely(there)
-        if (now := monotonic()) > self._look_at_log:
+            self._check_change(there)
+        if (now := monotonic()) > self._next_log_check:
             if not os.path.exists(self._log):
                 raise LogLost(
                     f"has lost its log: {self._log} was deleted while this node has it open, so nothing more is "
-                    "written. Stop all nodes that use it, in order: they have what was in it, and bring it back"
+                    "written. Stop all nodes that use it, gracefully: they still hold the log's data and will save it"
                 )
-            self._look_at_log = now + LOOK
+            self._next_log_check = now + CHECK_INTERVAL
 
-    def _look_closely(self, there: os.stat_result) -> None:
-        """Find out who has written: another node that has copied the log back, or somebody else."""
+    def _check_change(self, there: os.stat_result) -> None:
+        """Raise `FileChanged` unless the change was a checkpoint of the same database."""
         if there.st_ino != self._inode:
-            raise Astray(f"was replaced by another file {_WHAT}")
-        if self._is_lost or not is_its_own(self._connection, self._path):
+            raise FileChanged(f"was replaced by another file {_ADVICE}")
+        if self._is_lost or not is_same_file(self._connection, self._path):
             self._is_lost, self._written = True, -1
-            raise Astray(f"was written over {_WHAT}")
+            raise FileChanged(f"was written over {_ADVICE}")
         self._written = there.st_mtime_ns

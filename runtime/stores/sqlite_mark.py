@@ -1,29 +1,28 @@
-"""Whether an SQLite file is all there is of it, and whether the log beside it is its own.
+"""Detect an incomplete copy of an SQLite file, or a WAL that belongs to another file.
 
-What is committed stands in the log (``…-wal``) first, and is copied back into the file later. So a file that is copied
-while it is in use lacks what was saved last, and SQLite opens such a copy without a word. It also takes any log that it
-finds beside a file, though somebody has put an older file there. Both are told by marks in the file's header:
+Commits go to the WAL (``…-wal``) and reach the main file at a checkpoint. A copy of a file in use therefore lacks the
+latest writes, yet SQLite opens it without complaint. SQLite also applies any WAL that it finds beside a restored older
+file. Two header fields reveal both cases:
 
-========================  ==============================  ======================  ===========================
-field                     in the file, while it is used   as its users see it     after the last one has ended
-========================  ==============================  ======================  ===========================
-``user_version``          `_marked` of the others         0                       0
-``application_id``        the *generation*                the same                the same
-========================  ==============================  ======================  ===========================
+==================  ========================  ====================  ====================
+field               main file, while in use   seen through the WAL  after the last close
+==================  ========================  ====================  ====================
+``user_version``    the *mark* (`_marked`)    0                     0
+``application_id``  the *generation*          the same              the same
+==================  ========================  ====================  ====================
 
-The users see the header that is in the log. So whatever is made of what SQLite reads (``.backup``, ``VACUUM INTO``)
-has 0 in its first field, and is whole. To have it so, each copy back writes the mark, copies the log back, and writes
-0 into the log, which begins anew. A backup that is made just between them has the mark, but another `schema_version`.
-The generation is one more after each copy back: a file and a log that do not have the same one are not of one time.
+Each checkpoint writes the mark, copies the WAL into the file, and then writes 0 to the restarted WAL. Backups made
+through SQLite (``.backup``, ``VACUUM INTO``) read the WAL, so they are complete and unmarked. A backup made between
+those steps has the mark, but a different `schema_version` invalidates it. Each checkpoint also increments the
+generation, so a file and a WAL with different generations do not belong together.
 
-The first release knows nothing of this, and works with the file. What it copies back is not marked. Nor is a file in
-which an application has tables of its own, beside those of the store: many keep the version of their tables in
-``user_version``, and would begin their migrations anew.
+Release 0.1.0 can use a marked file, but its checkpoints set no mark. A file that also holds an application's tables is
+never marked, because many applications track their migrations in ``user_version``.
 
 References:
-    SQLite documentation, "Database File Format", 1.3 (the header) and 4 (the log); "How To Corrupt An SQLite Database
-    File", 2.2: who closes a file takes the locks from all of the process that have it open. So it is read here by a
-    descriptor that is open already, if there is one.
+    SQLite documentation, "Database File Format", 1.3 (the header) and 4 (the WAL); "How To Corrupt An SQLite Database
+    File", 2.2: closing any descriptor of a file releases all of the process's locks on it. This module therefore reads
+    through an existing descriptor if there is one.
 """
 
 from __future__ import annotations
@@ -38,33 +37,35 @@ from pathlib import Path
 from time import sleep
 from typing import NamedTuple
 
-__all__ = ["BEGINNING", "Head", "head_of", "is_its_own", "is_settled", "mark", "not_whole"]
+__all__ = ["PADDING_TABLE", "Header", "is_same_file", "is_settled", "mark", "read_header", "why_incomplete"]
 
 _LENGTH = 100
-"""Bytes of a file's header."""
+"""Size of the file header in bytes."""
 
 _PAGE_MOST = 1 << 16
-"""Bytes of a page, at most."""
+"""Maximum page size in bytes."""
 
 _MOST = (1 << 31) - 1
 
 _descriptors: dict[Path, int] = {}
-"""By which descriptor a file was read last."""
+"""The descriptor that each file was last read through."""
 
-BEGINNING = "CREATE TABLE IF NOT EXISTS ringcast_log (one INTEGER PRIMARY KEY CHECK (one = 1), begins BLOB NOT NULL)"
-"""A table with bytes that nobody reads, which are new in the first transaction of each log.
+PADDING_TABLE = (
+    "CREATE TABLE IF NOT EXISTS ringcast_log (one INTEGER PRIMARY KEY CHECK (one = 1), begins BLOB NOT NULL)"
+)
+"""A table of random padding, rewritten in the first transaction of each WAL.
 
-That one would else be of a single page, the header's. While a log is written over its predecessor, and the power is
-cut, a disk that has not kept the order of what was synced may have the old header of the log, the first frame whole,
-and no more: an old page would be taken for the newest.
+Without it, that transaction would hold only the header page. If power fails while a new WAL overwrites the old one, a
+disk that reorders writes may keep just the old WAL header and first frame. SQLite would take that stale page as
+current.
 """
 
 
-Patiently = Callable[[Callable[[], object]], object]
+RetryBusy = Callable[[Callable[[], object]], object]
 
 
-class Head(NamedTuple):
-    """What is looked at of a header; see the module."""
+class Header(NamedTuple):
+    """The header fields ``user_version``, ``application_id`` and ``schema_version``."""
 
     mark: int
     generation: int
@@ -72,32 +73,32 @@ class Head(NamedTuple):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether there was more in a log."""
+        """Whether the header is marked, which means that the file is incomplete without its WAL."""
         return self.generation > 0 and self.mark == _marked(self.schema, self.generation)
 
 
 def _marked(schema: int, generation: int) -> int:
-    """Return the mark of a file in use: no number that people count up to, and after a change of tables another one."""
+    """Return the mark of a file in use. It is unlikely to equal a migration number, and changes with the schema."""
     return (schema + generation) % _MOST + 1
 
 
-NONE = Head(0, -1, 0)
-"""Of a file that is none of SQLite's, or has nothing in it yet."""
+NONE = Header(0, -1, 0)
+"""The header of an empty or non-SQLite file."""
 
 
-def head_of(path: Path) -> Head | None:
-    """Return what the file itself says, whatever its log has; None if it cannot be known."""
+def read_header(path: Path) -> Header | None:
+    """Return the main file's header, ignoring the WAL, or None if it cannot be read."""
     try:
         header = _first(path, _LENGTH)
     except OSError:
         return None
     if len(header) < _LENGTH or not header.startswith(b"SQLite format 3\0"):
         return NONE
-    return Head(*(int.from_bytes(header[at : at + 4], "big") for at in (60, 68, 40)))
+    return Header(*(int.from_bytes(header[at : at + 4], "big") for at in (60, 68, 40)))
 
 
 def _first(path: Path, length: int) -> bytes:
-    """Return the first bytes of a file, and take nobody's locks; see the module's references."""
+    """Read the start of a file without releasing this process's locks on it; see the module docstring."""
     there = os.stat(path)
     found = _descriptors.get(path)
     if found is None or not _leads_to(found, there):
@@ -117,41 +118,41 @@ def _leads_to(descriptor: int, there: os.stat_result) -> bool:
         return False
 
 
-def _seen_by(connection: sqlite3.Connection) -> Head:
-    """Return the header as SQLite's users see it."""
+def _seen_by(connection: sqlite3.Connection) -> Header:
+    """Return the header as a connection sees it, through the WAL."""
     is_own = not connection.in_transaction
     if is_own:
-        connection.execute("BEGIN")  # all of it at one time
+        connection.execute("BEGIN")  # read all fields from one snapshot
     try:
         fields = "user_version", "application_id", "schema_version"
-        return Head(*(connection.execute(f"PRAGMA {name}").fetchone()[0] for name in fields))
+        return Header(*(connection.execute(f"PRAGMA {name}").fetchone()[0] for name in fields))
     finally:
         if is_own:
             connection.execute("COMMIT")
 
 
-def not_whole(path: Path) -> str:
-    """Return why a file that is about to be opened has lost something, and what to do; nothing if it is whole."""
+def why_incomplete(path: Path) -> str:
+    """Return why an unopened file is incomplete and how to fix that, or an empty string if it is complete."""
     log = Path(f"{path}-wal")
-    if not _size(path) and _size(log) and not _size(path):  # the last, for another process may just have made both
+    if not _size(path) and _size(log) and not _size(path):  # check twice: another process may be creating both
         return _LOG_ALONE.format(path=path)
     for _ in range(100):
-        file, written = head_of(path), _written(log)
+        file, written = read_header(path), _written(log)
         if file is None or file is NONE:
             return ""
         if not written:
-            why = _WITHOUT_LOG if file.is_in_use and not _witness(path).exists() else ""
+            why = _WITHOUT_LOG if file.is_in_use and not _flag_file(path).exists() else ""
         else:
             both = _with_log(path, log)
             why = "" if both is None or _belong_together(file, both) else _OTHER_LOG
-        if not why or (file, written) == (head_of(path), _written(log)):
+        if not why or (file, written) == (read_header(path), _written(log)):
             return why.format(path=path)
-        sleep(0.02)  # others are writing: what was read is not of one time
-    return ""  # they still are, and have looked themselves
+        sleep(0.02)  # another process wrote between the reads
+    return ""  # the process that keeps writing has already checked the file
 
 
 def _written(path: Path) -> tuple[int, ...]:
-    """Return what changes when a file is written; nothing if there is none."""
+    """Return a file's inode, size and modification time, or an empty tuple if it is missing."""
     try:
         there = path.stat()
     except OSError:
@@ -164,34 +165,33 @@ def _size(path: Path) -> int:
     return found[1] if found else 0
 
 
-def is_its_own(connection: sqlite3.Connection, path: Path) -> bool:
-    """Whether the file at a path is still the one that a connection has open."""
+def is_same_file(connection: sqlite3.Connection, path: Path) -> bool:
+    """Return whether the file at a path is still the one that a connection has open."""
     for pause in (0.0, 0.005, 0.05):
-        sleep(pause)  # between the two looks another process may have copied the log back
+        sleep(pause)  # another process may have run a checkpoint between the two reads
         both = _seen_by(connection)
-        file = head_of(path)
+        file = read_header(path)
         if file is None or _belong_together(file, both):
             return True
     return False
 
 
-def _belong_together(file: Head, both: Head) -> bool:
-    """Whether a file is the one that a log was written for.
+def _belong_together(file: Header, both: Header) -> bool:
+    """Return whether a WAL was written for a given main file.
 
     Args:
-        file: What the file itself says.
-        both: What is seen with the log.
+        file: The main file's header.
+        both: The header as seen through the WAL.
     """
     newest = both.generation
-    generations = (newest, newest - 1, 0) if both.mark else (newest,)  # with a mark it is being copied back
+    generations = (newest, newest - 1, 0) if both.mark else (newest,)  # a visible mark means an unfinished checkpoint
     return file.generation in generations and file.schema <= both.schema
 
 
-def _with_log(path: Path, log: Path) -> Head | None:
-    """Return what SQLite sees in a file with its log, without touching either: it reads copies, of the file the first
-    page.
+def _with_log(path: Path, log: Path) -> Header | None:
+    """Return the header as seen through the WAL, using copies of the WAL and of the file's first page.
 
-    To open the file itself would be too late: SQLite copies the log back when it closes it.
+    Opening the original could damage it, because SQLite runs a checkpoint on close.
     """
     import shutil
     import tempfile
@@ -208,78 +208,78 @@ def _with_log(path: Path, log: Path) -> Head | None:
         return None
 
 
-def mark(connection: sqlite3.Connection, path: Path, patiently: Patiently) -> None:
-    """Copy the log back into the file, as far as readers let it, and leave the file marked; see the module.
+def mark(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> None:
+    """Checkpoint the WAL as far as readers allow, and leave the main file marked.
 
     Args:
-        connection: Has the file open, and no transaction.
-        path: The file.
-        patiently: Does something again while others are in the way.
+        connection: A connection to the file, outside any transaction.
+        path: The database file.
+        patiently: Retries a function while the database is locked.
     """
-    with _alone(path) as is_alone:
-        if not is_alone:
-            return  # another process does it just now
+    with _checkpoint_lock(path) as has_lock:
+        if not has_lock:
+            return  # another process is running a checkpoint
         seen = _seen_by(connection)
-        if _is_others(connection, seen):
+        if _is_shared(connection, seen):
             connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
             return
-        _witness(path).touch()
+        _flag_file(path).touch()
         newest = seen.generation % _MOST + 1 if seen.generation else random.randrange(1, _MOST)
         try:
-            patiently(lambda: _write(connection, _marked(seen.schema, newest), newest))
-        except sqlite3.Error:  # the disk is full: when the log begins anew, it needs no more room
+            retry_busy(lambda: _write(connection, _marked(seen.schema, newest), newest))
+        except sqlite3.Error:  # the disk may be full; after a checkpoint the WAL reuses its space
             connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
-            patiently(lambda: _write(connection, _marked(seen.schema, newest), newest))
+            retry_busy(lambda: _write(connection, _marked(seen.schema, newest), newest))
         try:
             connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         finally:
-            _take_back(connection, path, patiently)
+            _clear_mark(connection, path, retry_busy)
 
 
-def _is_others(connection: sqlite3.Connection, seen: Head) -> bool:
-    """Whether the header's fields are an application's, which keeps its own tables in the file."""
+def _is_shared(connection: sqlite3.Connection, seen: Header) -> bool:
+    """Return whether the header fields belong to an application that shares the file."""
     has_tables = """SELECT EXISTS (SELECT 1 FROM sqlite_master
         WHERE name NOT GLOB 'ringcast_*' AND name NOT GLOB 'sqlite_*')"""
     if connection.execute(has_tables).fetchone()[0]:
         return True
-    has_begun = "SELECT EXISTS (SELECT 1 FROM ringcast_log)"  # by an earlier mark, and the fields are the store's
+    has_begun = "SELECT EXISTS (SELECT 1 FROM ringcast_log)"  # true if the store has marked the file before
     return bool(seen.mark or seen.generation) and not connection.execute(has_begun).fetchone()[0]
 
 
-def is_settled(connection: sqlite3.Connection, path: Path, patiently: Patiently) -> bool:
-    """Whether the log has taken the mark back, so that a connection may be closed: the last one copies the log back.
+def is_settled(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> bool:
+    """Return whether the mark is cleared in the WAL, so that the checkpoint on close leaves the file unmarked.
 
-    Otherwise somebody has ended between the two, or the disk was full then; it is made up for, if that is possible.
+    If a crash or a full disk left the mark set, try to clear it first.
     """
     try:
-        with _alone(path) as is_alone:
-            if is_alone and _seen_by(connection).is_in_use:
-                _take_back(connection, path, patiently)
+        with _checkpoint_lock(path) as has_lock:
+            if has_lock and _seen_by(connection).is_in_use:
+                _clear_mark(connection, path, retry_busy)
     except FileNotFoundError:
-        return True  # there is no log that could be copied back later
+        return True  # there is no WAL to checkpoint
     except (sqlite3.Error, OSError):
         return False
     return True
 
 
-def _take_back(connection: sqlite3.Connection, path: Path, patiently: Patiently) -> None:
-    file = head_of(path)
+def _clear_mark(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> None:
+    file = read_header(path)
     generation = _seen_by(connection).generation if file is None else file.generation
-    patiently(lambda: _write(connection, 0, generation))
-    _witness(path).unlink(missing_ok=True)
+    retry_busy(lambda: _write(connection, 0, generation))
+    _flag_file(path).unlink(missing_ok=True)
 
 
-def _witness(path: Path) -> Path:
-    """Return a file that is there while those who read the log see the mark.
+def _flag_file(path: Path) -> Path:
+    """Return the path of a flag file that exists while the mark is visible through the WAL.
 
-    If all nodes are killed just then, and a tool closes the file in order, it keeps the mark, and is whole.
+    If all nodes are killed at that point and a tool then closes the database cleanly, the file is marked but complete.
     """
     return Path(f"{path}-mark")
 
 
 @contextlib.contextmanager
-def _alone(path: Path) -> Iterator[bool]:
-    """Keep others from doing the same, and tell whether nobody did so before."""
+def _checkpoint_lock(path: Path) -> Iterator[bool]:
+    """Try to take the cross-process checkpoint lock, and yield whether it was acquired."""
     with open(f"{path}-wal", "rb") as log:
         try:
             fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -303,18 +303,18 @@ def _write(connection: sqlite3.Connection, mark: int, generation: int) -> None:
         raise
 
 
-_HOW = 'Make copies of a file that is in use with: sqlite3 {path} ".backup COPY"'
+_BACKUP_ADVICE = 'Make copies of a file that is in use with: sqlite3 {path} ".backup COPY"'
 _WITHOUT_LOG = (
     "is a copy that was made while the file was in use, without its log, so what was saved last is missing. Put the "
     "log beside it, as {path}-wal, or take another copy. To go on with what is there: "
-    f'sqlite3 {{path}} "PRAGMA user_version = 0". {_HOW}'
+    f'sqlite3 {{path}} "PRAGMA user_version = 0". {_BACKUP_ADVICE}'
 )
 _LOG_ALONE = (
     "is gone or empty, and its log is still there: {path}-wal. Bring the file back that the log belongs to; to begin "
     "anew, delete {path}-wal and {path}-shm"
 )
 _OTHER_LOG = (
-    "and the log beside it, {path}-wal, are not of one time: one of them was put there later. If the file is a backup "
+    "and the log beside it, {path}-wal, do not belong together: one of them was replaced. If the file is a backup "
     "that is to be used, delete {path}-wal and {path}-shm; otherwise bring the file back that the log belongs to. "
-    f"{_HOW}"
+    f"{_BACKUP_ADVICE}"
 )

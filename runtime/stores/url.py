@@ -1,12 +1,12 @@
-"""Addresses of servers, taken apart as people write and paste them.
+"""A lenient parser for database URLs that keeps passwords out of errors.
 
-A password may hold any character, raw or percent-encoded. Where ``/``, ``?``, ``#`` or ``@`` stand raw in it, RFC 3986
-reads the address otherwise, and would take a piece of the password for the host, port or database; programs then quote
-it in errors. Here the credentials reach to the last ``@`` before the path. What cannot be told apart is refused, and
-no error, and no `repr`, holds anything of an address but its scheme, hosts and path.
+A password may contain any character, raw or percent-encoded. With a raw ``/``, ``?``, ``#`` or ``@``, an RFC 3986
+parser would take part of the password for the host, port or database, and quote it in errors. Here the credentials
+extend to the last ``@`` before the path, and ambiguous URLs are refused. Errors and `repr` show only the scheme, hosts
+and path.
 
 References:
-    PostgreSQL documentation, "Connection URIs": several hosts, no host, a socket's folder as the host.
+    PostgreSQL documentation, "Connection URIs": several hosts, no host, a socket directory as the host.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ _HOST = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]]*))(?::(\d*))?")
 
 
 class Url:
-    """An address, taken apart and decoded.
+    """A parsed and percent-decoded URL.
 
     Attributes:
-        scheme: What stands before ``://``, in lower case.
-        user: Who connects; None if the address does not say it.
-        password: Their password, likewise.
-        hosts: Names or addresses, each with its port or None; an IPv6 address stands without brackets.
-        path: What follows the hosts, without the first ``/``.
-        query: Parameters; of those with one name the last.
+        scheme: The scheme, in lower case.
+        user: The user name, or None.
+        password: The password, or None.
+        hosts: Pairs of host and port (or None). IPv6 addresses have no brackets.
+        path: The path without its leading ``/``.
+        query: The parameters. If a name is repeated, the last value wins.
     """
 
     __slots__ = ("hosts", "password", "path", "query", "scheme", "user")
 
     def __init__(self, address: str) -> None:
-        """Take an address apart.
+        """Parse a URL.
 
         Raises:
-            ConfigError: If it cannot be told what is what.
+            ConfigError: If the URL is malformed or ambiguous.
         """
         self.scheme, _, rest = address.partition("://")
         self.scheme = self.scheme.lower()
@@ -61,11 +61,11 @@ class Url:
     query: Mapping[str, str]
 
     def __repr__(self) -> str:
-        """Return it without anything that may be secret."""
+        """Return the URL without credentials and parameters."""
         return f"{self.scheme}://{shown_hosts(self.hosts)}/{self.path}"
 
     def __str__(self) -> str:
-        """Return the whole address, secrets included, encoded so that every program reads it alike."""
+        """Return the whole URL with standard percent-encoding, secrets included."""
         user = quote(self.user or "", safe="")
         password = "" if self.password is None else ":" + quote(self.password, safe="")
         at = "@" if user or password else ""
@@ -75,26 +75,26 @@ class Url:
 
 
 def host_and_port(text: str, where: str) -> tuple[str, int | None]:
-    """Return the two parts of ``host:port``.
+    """Split ``host:port``.
 
     Args:
-        text: One host, which may be an IPv6 address in brackets, with or without a port.
-        where: Where it was written, for the error, which does not quote it: it may be a piece of a password.
+        text: A host or bracketed IPv6 address, with an optional port.
+        where: Names the source in the error. The text is never quoted, since it may be part of a password.
 
     Raises:
-        ConfigError: If it is something else.
+        ConfigError: If the host or port is invalid.
     """
     found = _HOST.fullmatch(text)
     if found is None or (found[3] and not 0 < int(found[3]) < 65536):
         raise ConfigError(
-            f"{where}: a host, or its port, is none. A port is a number, an IPv6 address stands in brackets, and of "
-            "what stands before the @, write / as %2F, ? as %3F, # as %23, @ as %40 and : as %3A"
+            f"{where}: invalid host or port. A port must be a number, and an IPv6 address needs brackets. In "
+            "the user name and password, write / as %2F, ? as %3F, # as %23, @ as %40 and : as %3A"
         )
     return unquote(found[1] or found[2]), int(found[3]) if found[3] else None
 
 
 def shown_hosts(hosts: list[tuple[str, int | None]]) -> str:
-    """Return hosts and ports as an address has them."""
+    """Format hosts and ports for a URL."""
     shown: list[str] = []
     for host, port in hosts:
         name = f"[{host}]" if ":" in host else quote(host, safe="") if "/" in host else host
@@ -103,23 +103,23 @@ def shown_hosts(hosts: list[tuple[str, int | None]]) -> str:
 
 
 def _parts(scheme: str, rest: str) -> tuple[str | None, str, str, str]:
-    """Return credentials, hosts, path and query, all as they were written."""
+    """Split a URL into credentials, hosts, path and query, without decoding them."""
     found = _QUERY.search(rest)
     before, query = (rest, "") if found is None else (rest[: found.start()], found[1])
     if "@" not in before and "@" in query and not _is_place(before):
-        before, query = rest, ""  # the question mark is the password's
+        before, query = rest, ""  # the ? is part of the password
     credentials, at, place = before.rpartition("@")
     if at and "/" in credentials:
         if credentials.startswith("/") or ":" not in credentials.partition("/")[0]:
-            credentials, at, place = "", "", before  # it is the path's
+            credentials, at, place = "", "", before  # the @ is part of the path
         elif _is_place(credentials):
             raise ConfigError(
-                f"{scheme}://…: it cannot be told whether the @ ends a password or belongs to the path: write / in a "
+                f"{scheme}://…: it is unclear whether the @ ends a password or belongs to the path: write / in a "
                 "password as %2F, and @ in a path as %40"
             )
     hosts, _, path = place.partition("/")
     if "?" in hosts or "?" in path:
-        raise ConfigError(f"{scheme}://…: what follows the ? are no parameters of the form name=value&name=value")
+        raise ConfigError(f"{scheme}://…: the text after the ? must have the form name=value&name=value")
     return credentials if at else None, hosts, path, query
 
 

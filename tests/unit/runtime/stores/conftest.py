@@ -1,4 +1,4 @@
-"""Every store, empty; the servers are started once."""
+"""Fixtures for an empty store of each kind. Each server is started once."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _redis() -> Iterator[Server]:
 
 
 def address(kind: str, request: pytest.FixtureRequest, folder: Path) -> str:
-    """Return the address of a store of a kind; its server is started if it was not."""
+    """Return the address for a kind of store, starting its server if needed."""
     if kind == "memory":
         return "memory:"
     if kind == "sqlite":
@@ -43,7 +43,7 @@ def address(kind: str, request: pytest.FixtureRequest, folder: Path) -> str:
 
 @pytest_asyncio.fixture(params=KINDS)
 async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Store]:
-    """A store with nothing in it."""
+    """An empty store."""
     where = address(request.param, request, tmp_path)
     await empty(where)
     found = store_at(where)
@@ -53,7 +53,7 @@ async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
 
 
 async def empty(where: str) -> None:
-    """Remove what other tests have left in a server."""
+    """Delete the data that other tests left on a server."""
     drivers: Any = asyncpg, redis.asyncio.Redis  # which have no types, or few
     if where.startswith("postgresql:"):
         connection = await drivers[0].connect(where)

@@ -1,4 +1,4 @@
-"""A proxy before a server, which can cut connections on either side of what the server does."""
+"""A TCP proxy that can cut a connection before or after the server handles a request."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 
 class Cut(enum.Enum):
-    """Where the next connection that has something to say is cut."""
+    """The point at which the next active connection is cut."""
 
     NOWHERE = enum.auto()
     REQUEST = enum.auto()
@@ -19,27 +19,27 @@ class Cut(enum.Enum):
 
 
 class Proxy:
-    """Passes bytes on, until it is told to cut."""
+    """Forwards bytes until a test requests a cut."""
 
     def __init__(self, port: int) -> None:
-        """Stand before a server on the loopback."""
+        """Create a proxy for a server on the loopback interface."""
         self.cut = Cut.NOWHERE
         self.cuts = 0
         self.port = 0
         self.server_port = port
-        """Where new connections are led to."""
+        """The port that new connections are forwarded to."""
         self.change: tuple[bytes, bytes] = b"", b""
-        """What is changed in requests, and into what, of the same length."""
+        """Bytes to find in requests, and their replacement of the same length."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._clients: set[asyncio.StreamWriter] = set()
 
     def say(self, words: bytes) -> None:
-        """Say something to all clients, as if the server did by itself."""
+        """Send unsolicited bytes to all clients, as if from the server."""
         for client in self._clients:
             client.write(words)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Pass one connection on."""
+        """Forward one connection."""
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
@@ -74,7 +74,7 @@ class Proxy:
             await writer.drain()
 
     async def stop(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -83,7 +83,7 @@ class Proxy:
 
 @asynccontextmanager
 async def proxy_before(port: int) -> AsyncIterator[Proxy]:
-    """Run a proxy before a server."""
+    """Run a proxy in front of a server."""
     proxy = Proxy(port)
     server = await asyncio.start_server(proxy.serve, "127.0.0.1", 0)
     proxy.port = server.sockets[0].getsockname()[1]

@@ -1,4 +1,4 @@
-"""What ``store=`` takes."""
+"""Parsing of ``store=`` addresses."""
 
 from __future__ import annotations
 

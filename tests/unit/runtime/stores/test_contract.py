@@ -1,4 +1,4 @@
-"""What every store promises; each test runs against all of them."""
+"""The `Store` contract. Each test runs against every store."""
 
 from __future__ import annotations
 

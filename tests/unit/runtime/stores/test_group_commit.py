@@ -1,4 +1,4 @@
-"""What queues up while one group is under way goes into the next."""
+"""Requests that queue up while a group is in flight form the next group."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from contextvars import ContextVar
 
 import pytest
 
-from ringcast.runtime.stores.group_commit import Grouped
+from ringcast.runtime.stores.group_commit import Batcher
 
 whose: ContextVar[str] = ContextVar("whose", default="nobody's")
 
 
 class Work:
-    """Doubles numbers, once it is let."""
+    """Doubles numbers once the test releases it."""
 
     def __init__(self) -> None:
         self.groups: list[list[int]] = []
@@ -30,8 +30,8 @@ class Work:
         return [2 * number if number >= 0 else ValueError(str(number)) for number in numbers]
 
 
-async def asked(grouped: Grouped[int, int], numbers: list[int]) -> list[asyncio.Task[int]]:
-    """Ask for numbers, each a step after the one before."""
+async def asked(grouped: Batcher[int, int], numbers: list[int]) -> list[asyncio.Task[int]]:
+    """Submit numbers, one per loop tick."""
     tasks: list[asyncio.Task[int]] = []
     for number in numbers:
         tasks.append(asyncio.create_task(grouped.ask(number)))
@@ -42,7 +42,7 @@ async def asked(grouped: Grouped[int, int], numbers: list[int]) -> list[asyncio.
 
 async def test_what_comes_meanwhile_goes_together() -> None:
     work = Work()
-    tasks = await asked(Grouped(work, at_once=2, most=3), [1, 2, 3, 4, 5, 6])
+    tasks = await asked(Batcher(work, at_once=2, most=3), [1, 2, 3, 4, 5, 6])
     assert work.groups == [[1], [2]], "what comes alone is done alone"
     work.let.set()
     assert await asyncio.gather(*tasks) == [2, 4, 6, 8, 10, 12]
@@ -51,7 +51,7 @@ async def test_what_comes_meanwhile_goes_together() -> None:
 
 async def test_a_group_has_no_more_bytes_than_it_may() -> None:
     work = Work()
-    tasks = await asked(Grouped(work, at_once=1, most=9, size=lambda number: number, most_bytes=10), [1, 50, 6, 4, 1])
+    tasks = await asked(Batcher(work, at_once=1, most=9, size=lambda number: number, most_bytes=10), [1, 50, 6, 4, 1])
     work.let.set()
     await asyncio.gather(*tasks)
     assert work.groups == [[1], [50], [6, 4], [1]]
@@ -59,7 +59,7 @@ async def test_a_group_has_no_more_bytes_than_it_may() -> None:
 
 async def test_an_error_is_of_one_or_of_its_group() -> None:
     work = Work()
-    tasks = await asked(Grouped(work, at_once=1, most=2), [99, -1, 1, 2])
+    tasks = await asked(Batcher(work, at_once=1, most=2), [99, -1, 1, 2])
     work.let.set()
     found = await asyncio.gather(*tasks, return_exceptions=True)
     assert [str(one) for one in found] == ["99", "-1", "2", "4"]
@@ -67,7 +67,7 @@ async def test_an_error_is_of_one_or_of_its_group() -> None:
 
 async def test_a_caller_that_is_cancelled_harms_no_other() -> None:
     work = Work()
-    grouped = Grouped(work, at_once=1, most=9)
+    grouped = Batcher(work, at_once=1, most=9)
     token = whose.set("a turn's")
     first = await asked(grouped, [1])
     whose.reset(token)
@@ -84,10 +84,10 @@ async def test_a_caller_that_is_cancelled_harms_no_other() -> None:
 
 
 async def test_what_is_asked_for_while_all_tasks_end_is_done() -> None:
-    """Two groups end in one tick, and who was answered first asks again before anything else runs."""
+    """Two groups finish in one tick, and the first caller submits again before anything else runs."""
 
     work = Work()
-    grouped = Grouped(work, at_once=2, most=1)
+    grouped = Batcher(work, at_once=2, most=1)
 
     async def twice() -> list[int]:
         return [await grouped.ask(1), await grouped.ask(3)]
@@ -110,7 +110,7 @@ async def test_one_that_cannot_be_told_keeps_no_other_waiting() -> None:
 
     work = Work()
     work.let.set()
-    grouped = Grouped(work, at_once=1, most=9)
+    grouped = Batcher(work, at_once=1, most=9)
     reported: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
     grouped.begin(1, deaf)

@@ -1,4 +1,4 @@
-"""Servers that go away: before a write, in the middle of one, for long; no write is lost or done twice."""
+"""No write is lost or applied twice when a server disconnects before or during it, or stays down."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 from tests.unit.runtime.stores.proxy import Cut, Proxy, proxy_before
 
-Place = tuple[Store, Proxy, Server]
+FileGuard = tuple[Store, Proxy, Server]
 
 
 @pytest_asyncio.fixture(params=["postgresql", "redis"])
-async def place(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
+async def place(request: pytest.FixtureRequest) -> AsyncIterator[FileGuard]:
     """A store behind a proxy."""
     server: Server = request.getfixturevalue(request.param)
     await empty(server.address)
@@ -42,7 +42,7 @@ def write(ver: int, payload: bytes) -> Write:
 
 
 @pytest.mark.parametrize("cut", [Cut.REQUEST, Cut.ANSWER])
-async def test_a_write_whose_connection_ends_is_unknown(place: Place, cut: Cut) -> None:
+async def test_a_write_whose_connection_ends_is_unknown(place: FileGuard, cut: Cut) -> None:
     store, proxy, _ = place
     ver = await claim(store)
     proxy.cut = cut
@@ -52,7 +52,7 @@ async def test_a_write_whose_connection_ends_is_unknown(place: Place, cut: Cut) 
 
 
 @pytest.mark.parametrize("cut", [Cut.REQUEST, Cut.ANSWER])
-async def test_commit_finds_out_what_became_of_it(place: Place, cut: Cut) -> None:
+async def test_commit_finds_out_what_became_of_it(place: FileGuard, cut: Cut) -> None:
     store, proxy, _ = place
     ver = await claim(store)
     for number in range(10):
@@ -65,7 +65,7 @@ async def test_commit_finds_out_what_became_of_it(place: Place, cut: Cut) -> Non
 
 
 @pytest.mark.parametrize("cut", [Cut.REQUEST, Cut.ANSWER])
-async def test_commits_at_once_find_out_what_became_of_them(place: Place, cut: Cut) -> None:
+async def test_commits_at_once_find_out_what_became_of_them(place: FileGuard, cut: Cut) -> None:
     store, proxy, _ = place
     vers: dict[str, int] = {}
     for number in range(30):
@@ -83,7 +83,7 @@ async def test_commits_at_once_find_out_what_became_of_them(place: Place, cut: C
         assert (found.ver, found.payload) == (ver + 4, b"2")
 
 
-async def test_an_unknown_write_that_others_may_have_written_over_stays_unknown(place: Place) -> None:
+async def test_an_unknown_write_that_others_may_have_written_over_stays_unknown(place: FileGuard) -> None:
     store, proxy, server = place
     ver = await claim(store)
     one = write(ver, b"x")
@@ -109,7 +109,7 @@ async def test_an_unknown_write_that_others_may_have_written_over_stays_unknown(
     assert caught.value.certainty is MAYBE_EXECUTED
 
 
-async def test_a_server_that_is_away_refuses_and_is_found_again(place: Place) -> None:
+async def test_a_server_that_is_away_refuses_and_is_found_again(place: FileGuard) -> None:
     store, _, server = place
     ver = await claim(store)
     server.stop()
@@ -134,7 +134,7 @@ async def test_a_server_that_is_away_refuses_and_is_found_again(place: Place) ->
 
 
 @pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-async def test_a_write_that_meets_the_word_of_a_shutdown_is_unknown(place: Place) -> None:
+async def test_a_write_that_meets_the_word_of_a_shutdown_is_unknown(place: FileGuard) -> None:
     store, proxy, _ = place
     ver = await claim(store)
     await commit(store, write(ver, b"x"), 5.0)

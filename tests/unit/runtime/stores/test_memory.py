@@ -1,4 +1,4 @@
-"""What is special about a store in memory."""
+"""Behavior specific to the in-memory store."""
 
 from __future__ import annotations
 
@@ -21,5 +21,5 @@ raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 
 def test_a_copy_that_a_fork_makes_is_another_store() -> None:
-    """As when a server makes a node and forks its workers: the nodes would believe that they share it."""
+    """Workers forked after a node was created must not appear to share its store."""
     assert subprocess.run([sys.executable, "-c", FORKED], check=False).returncode == 0

@@ -1,4 +1,4 @@
-"""What a PostgreSQL server may do to those who save: keep them waiting, turn them away, end their connections."""
+"""A PostgreSQL server that delays writes, rejects them or closes connections."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROLE = "ALTER ROLE ringcast"
 
 @pytest_asyncio.fixture
 async def admin(postgresql: Server) -> AsyncIterator[Any]:
-    """A connection of somebody else's, who leaves the server as it was."""
+    """A separate connection that restores the server's settings afterwards."""
     connection: Any = await cast("Any", asyncpg).connect(postgresql.address)
     await connection.execute("SET synchronous_commit = local")  # it waits for no standby
     yield connection
@@ -54,7 +54,7 @@ def write(ver: int, *replies: Reply, id: str = "a") -> Write:
 
 
 async def who_waits(admin: Any, event: str, but: int = 0, who: str = "ringcast") -> int:
-    """Return the server's process that waits for something, once there is one."""
+    """Wait until a backend is blocked on the given event, and return its pid."""
     query = "SELECT pid FROM pg_stat_activity WHERE wait_event = $1 AND pid <> $2 AND application_name = $3"
     async with asyncio.timeout(20):
         while (pid := await admin.fetchval(query, event, but, who)) is None:
@@ -63,13 +63,13 @@ async def who_waits(admin: Any, event: str, but: int = 0, who: str = "ringcast")
 
 
 class Standby:
-    """A synchronous standby that is away until it is told to be there."""
+    """A synchronous standby that is absent until the test releases it."""
 
     def __init__(self, admin: Any, server: Server) -> None:
         self._admin, self._address = admin, server.address
 
     async def go(self) -> None:
-        """Return when commits wait for it: the server reads its settings a little later."""
+        """Return once commits wait for the standby. The server reloads its settings asynchronously."""
         await self._set("'nobody'")
         settings = {"application_name": "probe", "synchronous_commit": "on"}
         other: Any = await cast("Any", asyncpg).connect(self._address, server_settings=settings)

@@ -1,4 +1,4 @@
-"""How a store proves who it is to PostgreSQL, and has the server prove itself."""
+"""PostgreSQL authentication and server certificate verification."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ENCODED = "p%40s%2Fs%3Fw%23o%3Ar%25d%26%3D%2B%C3%BC"
 
 
 def certificate(folder: Path) -> None:
-    """Write a certificate of 127.0.0.1 that vouches for itself, and its key."""
+    """Write a self-signed certificate for 127.0.0.1, and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "postgresql")])
     now = datetime.datetime.now(datetime.UTC)
@@ -45,7 +45,7 @@ def certificate(folder: Path) -> None:
 
 @pytest.fixture(scope="module")
 def guarded(postgresql: Server) -> Iterator[tuple[str, Path]]:
-    """Where a server that speaks TLS and asks one role for its password is, and the certificate that it shows."""
+    """The address and certificate of a TLS server that requires a password for one role."""
     data = Path(postgresql.command[postgresql.command.index("-D") + 1])
     certificate(data)
     if postgresql.user is not None:

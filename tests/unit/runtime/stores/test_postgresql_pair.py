@@ -14,7 +14,7 @@ from ringcast.errors import StoreError
 from ringcast.runtime.stores import Claim, Store, Write, commit, store_at
 
 ACTORS, BEFORE, AFTER = 40, 200, 5
-"""Those that save; how often they have done so together before the primary is lost; and each of them afterwards."""
+"""Number of actors, total saves before the primary fails, and saves per actor afterwards."""
 
 
 @pytest.fixture(scope="module")
@@ -27,14 +27,14 @@ def pair() -> Iterator[Pair]:
 
 
 class Counter:
-    """Counts to the number of its saves, and looks whether the store has counted likewise."""
+    """Counts its saves and checks the stored count against its own."""
 
     def __init__(self, store: Store, id: str) -> None:
         self.store, self.id = store, id
         self.saved = 0
-        """What was acknowledged."""
+        """The acknowledged count."""
         self.tried = 0
-        """What may be there, too."""
+        """The count that may be stored after a write with an unknown outcome."""
         self.ver = 0
 
     async def claim(self) -> None:

@@ -1,4 +1,4 @@
-"""Where a PostgreSQL is, who may do what there, and what stands before it."""
+"""PostgreSQL addresses, privileges and poolers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def opened(address: str) -> Store:
 
 
 async def use(store: Store, id: str = "a", times: int = 3) -> None:
-    """Do all that a store does."""
+    """Exercise every store operation."""
     found = await store.claim(Claim(id, "one", 1, "node"))
     assert found is not None
     now = time.time()
@@ -210,7 +210,7 @@ async def test_a_setting_that_loses_what_is_acknowledged_is_said_at_the_start(
 
 @pytest.mark.parametrize(("mode", "level"), [("session", "read committed"), ("transaction", "serializable")])
 async def test_through_pgbouncer(postgresql: Server, mode: str, level: str) -> None:
-    """More nodes and connections than it has for them."""
+    """The nodes need more connections than the pooler has."""
     await empty(postgresql.address)
     with ExitStack() as stack:
         try:

@@ -1,4 +1,4 @@
-"""A PostgreSQL server that comes back empty, as another store, or older, is not taken for the one that was opened."""
+"""A PostgreSQL store that was emptied, replaced or rolled back is refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Redis server may do to a store: be too old, full, empty or a replica, forget, or let its user do little."""
+"""A Redis server that is too old, full, empty or a replica, loses data, or restricts its user."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from benchmarks.servers import NoServer, Server
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Write, commit, store_at
 from ringcast.runtime.stores.redis import RedisStore
-from ringcast.runtime.stores.redis_server import cannot, loses, told_by_info
+from ringcast.runtime.stores.redis_server import describe_risks, parse_info, why_unusable
 from tests.unit.runtime.stores.proxy import proxy_before
 
 Start = Callable[..., Server]
@@ -44,7 +44,7 @@ def start() -> Iterator[Start]:
 
 @contextmanager
 def asking(server: Server) -> Iterator[Any]:
-    """A connection of its administrator."""
+    """An administrator's connection to the server."""
     client = cast("Any", redis.Redis).from_url(server.address)
     try:
         yield client
@@ -74,7 +74,7 @@ def saving(ver: int, payload: bytes | None = b"100", **rest: Any) -> Write:
 
 
 async def refused(address: str) -> str:
-    """Return why a store is not opened."""
+    """Return the error message from opening a store."""
     with pytest.raises(StoreError) as caught:
         async with opened(address):
             pass
@@ -98,19 +98,21 @@ async def refused(address: str) -> str:
         ("", ""),
     ],
 )
-def test_what_cannot_keep_state_is_known_by_what_it_says(told: str, expected: str) -> None:
-    found = cannot(told_by_info(told))
+def test_what_cannot_keep_state_is_known_by_what_it_says(info: str, expected: str) -> None:
+    found = why_unusable(parse_info(info))
     assert expected in found
     assert bool(expected) == bool(found)
 
 
 def test_each_setting_that_loses_something_is_named_with_what_to_set() -> None:
-    told = told_by_info("aof_enabled:0\r\nmaxmemory_policy:volatile-lru\r\n") | {"appendfsync": "everysec"}
-    said = loses(told)
+    info = parse_info("aof_enabled:0\r\nmaxmemory_policy:volatile-lru\r\n") | {"appendfsync": "everysec"}
+    said = describe_risks(info)
     for part in ("appendonly yes (it is no)", "appendfsync always", "maxmemory-policy noeviction (it is volatile-lru)"):
         assert part in said
-    assert loses({"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}) == ""
-    assert "make sure that it has appendfsync always" in loses({"appendonly": "yes", "maxmemory-policy": "noeviction"})
+    assert describe_risks({"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}) == ""
+    assert "make sure that it has appendfsync always" in describe_risks(
+        {"appendonly": "yes", "maxmemory-policy": "noeviction"}
+    )
 
 
 @pytest.mark.parametrize("sign", "#/?")
@@ -133,7 +135,7 @@ async def test_a_replica_is_refused_and_names_its_master(start: Start) -> None:
 
 
 async def test_a_server_without_a_command_s_option_is_found_out_before_anything_is_saved(start: Start) -> None:
-    """It does not say its version, and answers as an old one does to an option that it does not know."""
+    """The server hides its version and rejects an option as an old server would."""
     server = start()
     with asking(server) as admin:
         admin.execute_command("ACL", "SETUSER", "default", "-info")
@@ -186,8 +188,8 @@ async def test_a_lesser_risk_is_a_warning(start: Start, settings: dict[str, str]
 
 
 def test_the_risk_of_a_failover_is_reported_if_there_is_a_replica() -> None:
-    assert "a failover may lose acknowledged state" in loses(told_by_info("connected_slaves:1"))
-    assert "failover" not in loses(told_by_info("connected_slaves:0"))
+    assert "a failover may lose acknowledged state" in describe_risks(parse_info("connected_slaves:1"))
+    assert "failover" not in describe_risks(parse_info("connected_slaves:0"))
 
 
 async def test_who_may_not_see_all_settings_is_not_warned_at_each_start(start: Start) -> None:
@@ -202,7 +204,7 @@ async def test_who_may_not_see_all_settings_is_not_warned_at_each_start(start: S
 
 
 async def test_settings_that_are_lost_while_it_runs_are_said(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.redis.LOOK", 0.0)
+    monkeypatch.setattr("ringcast.runtime.stores.redis.CHECK_INTERVAL", 0.0)
     server = start()
     async with opened(server.address) as store:
         with structlog.testing.capture_logs() as said:
@@ -283,7 +285,7 @@ async def test_a_script_that_cannot_take_back_what_it_did_leaves_the_outcome_ope
 
 
 async def refuses_all(store: RedisStore, ver: int, why: str) -> None:
-    """Whatever is asked for is refused, and surely not done."""
+    """Assert that claims, writes and reminder queries fail with NOT_SENT."""
     asked = (
         store.claim(Claim("ann", "one", 1, "node")),
         store.write(saving(ver)),
@@ -366,7 +368,7 @@ async def test_an_evicted_row_is_said_to_be_lost(start: Start) -> None:
 
 
 async def test_after_a_fail_over_the_new_master_is_asked(start: Start) -> None:
-    """The address leads to it by now; connections that were there before still end at the old one."""
+    """The address now leads to the new master, but existing connections still go to the old one."""
     old, new = start(repl_diskless_sync_delay="0"), start()
     with asking(new) as second, asking(old) as first:
         async with (

@@ -1,4 +1,4 @@
-"""What is special about one file on one disk: power cuts, kills, other processes, a full disk."""
+"""The SQLite store under power cuts, killed processes, lock contention and a full disk."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from benchmarks.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts,
 from benchmarks.chaos.writes import numbered as write
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write, Written
-from ringcast.runtime.stores.commit_pace import QUICK, Haste
+from ringcast.runtime.stores.commit_pace import QUICK, CommitPace
 from ringcast.runtime.stores.interfaces import COMMITTED
-from ringcast.runtime.stores.sqlite import LONELY, SQLiteStore
+from ringcast.runtime.stores.sqlite import SINGLES_BEFORE_IMMEDIATE, SQLiteStore
 from ringcast.runtime.stores.sqlite_file import CHECKPOINT
 
 CUTS = 1000
-"""Power cuts in all, of the three kinds."""
+"""Total number of power cuts across the three kinds."""
 
 
 async def claim(store: SQLiteStore, id: str) -> int:
@@ -34,7 +34,7 @@ async def claim(store: SQLiteStore, id: str) -> int:
 
 
 async def test_the_file_is_synced_at_each_commit(tmp_path: Path) -> None:
-    """What `torn` rests on: everything up to the last acknowledged commit has been synced."""
+    """`torn` assumes that everything up to the last acknowledged commit has been synced."""
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     pragmas = await store._do(
@@ -53,7 +53,7 @@ async def test_a_power_cut_loses_nothing_that_was_acknowledged(tmp_path: Path, s
 
 
 async def test_the_power_cut_finds_what_was_not_synced(tmp_path: Path) -> None:
-    """The model itself: were the log not synced at each commit, cuts would lose acknowledged writes."""
+    """Check the model: without a sync at each commit, power cuts must lose acknowledged writes."""
     chance = random.Random(7)
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
@@ -96,7 +96,7 @@ asyncio.run(main())
 
 
 def test_a_kill_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
-    """Four processes on one file are killed again and again, wherever they are: at its opening, too."""
+    """Four processes that share a file are killed repeatedly at random points, including while opening it."""
     chance = random.Random(1)
     path = tmp_path / "state.db"
     acknowledged: dict[str, int] = {}
@@ -125,7 +125,7 @@ def test_a_kill_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
 
 
 async def test_a_file_that_another_process_mends_is_waited_for(tmp_path: Path) -> None:
-    """After a kill the first to come has the file for itself; SQLite does not wait for it where it opens a file."""
+    """After a kill, the first process locks the file for recovery. SQLite does not wait for that lock."""
     path = tmp_path / "state.db"
     store = SQLiteStore(path)
     await store.open()
@@ -150,22 +150,22 @@ async def test_what_queues_up_shares_a_commit(tmp_path: Path) -> None:
     await store.close()
 
 
-class Hasty(Haste):
-    """Lets every group be done on the loop's thread that may be at all."""
+class AlwaysInline(CommitPace):
+    """Lets every eligible group run on the loop's thread."""
 
-    def is_due(self, count: int, now: float, used: float) -> bool:
-        """It always is."""
+    def may_run_inline(self, count: int, now: float, used: float) -> bool:
+        """Return True regardless of timing."""
         return True
 
     def is_quick(self, now: float) -> bool:
-        """It always is."""
+        """Return True regardless of timing."""
         return True
 
 
 async def hasty(path: Path, busy: float = 10.0) -> SQLiteStore:
-    """Return a store whose disk is believed to be quick."""
+    """Return a store that treats its disk as fast."""
     store = SQLiteStore(path, busy)
-    store._haste = Hasty()
+    store._pace = AlwaysInline()
     await store.open()
     return store
 
@@ -186,21 +186,21 @@ async def lonely(path: Path, row: str) -> tuple[SQLiteStore, int]:
     """Return a store in which one row was written alone for some time, and its version."""
     store = await hasty(path)
     ver = await claim(store, row)
-    for number in range(LONELY):
+    for number in range(SINGLES_BEFORE_IMMEDIATE):
         assert (await store.write(Write(row, ver + number, os.urandom(16), 1, b"%d " % number))) is COMMITTED
         await asyncio.sleep(0)
-    return store, ver + LONELY
+    return store, ver + SINGLES_BEFORE_IMMEDIATE
 
 
 def begun(store: SQLiteStore, row: str, ver: int, number: int) -> list[Written | None]:
-    """Begin a write; what the store tells comes into the list."""
+    """Start a write whose outcome is appended to the list."""
     told: list[Written | None] = []
     store.begin(Write(row, ver, os.urandom(16), 1, b"%d " % number), lambda written, error: told.append(written))
     return told
 
 
 def rows_in(path: Path) -> dict[str, bytes]:
-    """Return what each row holds."""
+    """Return each row's payload."""
     connection = sqlite3.connect(path)
     try:
         return dict(connection.execute("SELECT id, payload FROM ringcast_state").fetchall())
@@ -214,7 +214,7 @@ async def test_who_is_alone_again_and_again_does_not_wait_for_the_end_of_the_tic
     monkeypatch.setattr("ringcast.runtime.stores.sqlite.ALONE", 60.0)  # however busy the machine is
     store, ver = await lonely(tmp_path / "state.db", "row")
     other = await claim(store, "other")
-    store._alone = LONELY
+    store._alone = SINGLES_BEFORE_IMMEDIATE
     await asyncio.sleep(0)
     groups = store.groups
     told = [begun(store, "row", ver + step, 50 + step) for step in range(3)]
@@ -253,7 +253,7 @@ async def test_who_writes_without_end_lets_others_run(tmp_path: Path) -> None:
 
 
 async def test_a_row_that_is_gone_is_not_made_by_a_group(tmp_path: Path) -> None:
-    """Whoever deletes rows by hand fences who has them, whether they are written alone or with others."""
+    """Deleting a row by hand fences its owner, in single and in grouped writes."""
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     vers = [await claim(store, f"row {number}") for number in range(4)]
@@ -302,10 +302,10 @@ async def test_a_disk_that_stalls_is_left_to_the_thread(tmp_path: Path) -> None:
 
 @pytest.mark.alone
 async def test_a_busy_loop_is_not_taken_for_a_slow_disk(tmp_path: Path) -> None:
-    """The thread needs the interpreter's lock between its steps, and gets it from a busy loop after 5 ms each time."""
+    """The worker needs the GIL between steps, and waits 5 ms for it each time if the loop is busy."""
     store = await hasty(tmp_path / "state.db")
     ver = await claim(store, "row")
-    store._haste = Haste()
+    store._pace = CommitPace()
     writing = asyncio.ensure_future(store.write(write("row", ver, 1)))
     await asyncio.sleep(0)
     while not writing.done():
@@ -314,12 +314,12 @@ async def test_a_busy_loop_is_not_taken_for_a_slow_disk(tmp_path: Path) -> None:
             pass
         await asyncio.sleep(0)
     assert (await writing) is COMMITTED
-    assert store._haste._mean == 2 * QUICK, "what it took says nothing of the disk"
+    assert store._pace._mean == 2 * QUICK, "what it took says nothing of the disk"
     await store.close()
 
 
 async def test_in_a_group_each_write_has_its_own_outcome(tmp_path: Path) -> None:
-    """Rows are written by one statement: whoever is fenced, or is there already, is told apart."""
+    """A multi-row statement distinguishes fenced writes from those already committed."""
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     vers = await asyncio.gather(*(claim(store, f"row {number}") for number in range(300)))
@@ -366,7 +366,7 @@ async def test_a_claim_in_a_group_fences_what_comes_behind_it(tmp_path: Path) ->
 
 
 async def test_the_log_is_copied_back_by_the_thread(tmp_path: Path) -> None:
-    """Not by SQLite in the middle of a commit on the loop's thread, of 1,000 pages at once."""
+    """SQLite must not checkpoint 1,000 pages during a commit on the loop's thread."""
     store = await hasty(tmp_path / "state.db")
     ver = await claim(store, "row")
     for number in range(300):

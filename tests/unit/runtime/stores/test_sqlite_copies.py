@@ -1,4 +1,4 @@
-"""An SQLite file that is copied, replaced, deleted or written over while it is in use, and what is put in its place."""
+"""An SQLite file that is copied, replaced, deleted or overwritten while in use, or restored from a backup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from benchmarks.chaos.writes import on_disk
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write
 from ringcast.runtime.stores.sqlite import SQLiteStore
-from ringcast.runtime.stores.sqlite_mark import Head, head_of
+from ringcast.runtime.stores.sqlite_mark import Header, read_header
 
 
 @asynccontextmanager
@@ -40,7 +40,7 @@ async def save(store: SQLiteStore, payload: bytes, row: str = "ann") -> None:
 
 
 async def payload_in(path: Path, row: str = "ann") -> bytes | None:
-    """Return what a node finds in a file."""
+    """Return the state that a node reads from a file."""
     async with opened(path) as store:
         claimed = await store.claim(Claim(row, "one", 1, "node"))
         assert claimed is not None
@@ -48,7 +48,7 @@ async def payload_in(path: Path, row: str = "ann") -> bytes | None:
 
 
 async def refused(path: Path) -> str:
-    """Return why a file is not opened; nothing is done to it."""
+    """Return the error message from opening a file, which must stay unchanged."""
     before = {name: name.read_bytes() for name in path.parent.iterdir() if name.is_file()}
     with pytest.raises(StoreError) as caught:
         async with opened(path):
@@ -70,8 +70,8 @@ def there(tmp_path: Path) -> Path:
 
 
 async def copied_back(store: SQLiteStore) -> None:
-    """Have the log copied back, as it is when it has grown."""
-    await store._do(lambda _: store._file.copy_back(), writes=False)
+    """Run a checkpoint, as the store does when the WAL has grown."""
+    await store._do(lambda _: store._file.checkpoint(), writes=False)
 
 
 # ---- copies --------------------------------------------------------------------------------------------
@@ -147,17 +147,17 @@ async def test_a_backup_that_sqlite_makes_is_whole(
 async def test_a_backup_that_is_made_while_the_log_is_copied_back_is_whole(
     here: Path, there: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Just then those who read the file see the mark, too."""
+    """During a checkpoint, readers see the mark too."""
     async with opened(here) as store:
         await save(store, b"100")
 
-        def back_up_now(path: Path) -> Head | None:
+        def back_up_now(path: Path) -> Header | None:
             with closing(sqlite3.connect(path)) as source:
                 assert source.execute("PRAGMA user_version").fetchone() != (0,)
                 by_backup(source, there)
-            return head_of(path)
+            return read_header(path)
 
-        monkeypatch.setattr("ringcast.runtime.stores.sqlite_mark.head_of", back_up_now)
+        monkeypatch.setattr("ringcast.runtime.stores.sqlite_mark.read_header", back_up_now)
         await copied_back(store)
         monkeypatch.undo()
     assert await payload_in(there) == b"100"
@@ -184,14 +184,14 @@ async def main(path, when):
         store._file._connection.set_trace_callback(lambda said: "checkpoint" in said and die())
     else:
         die()
-    await store._do(lambda _: store._file.copy_back(), writes=False)
+    await store._do(lambda _: store._file.checkpoint(), writes=False)
 
 asyncio.run(main(Path(sys.argv[1]), sys.argv[2]))
 """
 
 
 def killed(path: Path, when: str) -> None:
-    """Save something in another process, which kills itself then."""
+    """Save state in a subprocess that then kills itself."""
     done = subprocess.run([sys.executable, "-c", KILLED, str(path), when], capture_output=True, text=True, check=False)
     assert done.returncode < 0, done.stderr
 
@@ -207,7 +207,7 @@ async def test_a_file_that_a_kill_left_opens_wherever_the_node_was(here: Path, t
 
 
 async def test_a_file_of_the_first_release_opens_as_it_was_left(here: Path, there: Path) -> None:
-    """It has no marks: neither after an orderly end, nor with the log that a kill leaves."""
+    """The file has no marks, either after a clean close or with the WAL left by a kill."""
     async with opened(here) as store:
         await save(store, b"100")
     with closing(sqlite3.connect(here, isolation_level=None)) as first:
@@ -222,7 +222,7 @@ async def test_a_file_of_the_first_release_opens_as_it_was_left(here: Path, ther
 
 
 async def test_a_mark_that_could_not_be_taken_back_is_when_the_file_is_closed(here: Path, there: Path) -> None:
-    """As on a disk that is full just then."""
+    """Simulate a disk that fills up during the checkpoint."""
     async with opened(here) as store:
         await save(store, b"100")
 
@@ -246,7 +246,7 @@ async def test_a_mark_that_could_not_be_taken_back_is_when_the_file_is_closed(he
 
 
 def without_log(path: Path) -> Path:
-    """Delete what belongs to a file."""
+    """Delete the files that belong to a database."""
     for end in ("-wal", "-shm"):
         Path(f"{path}{end}").unlink()
     return path
@@ -294,7 +294,7 @@ async def test_what_becomes_of_a_file_in_use_is_noticed_before_anything_is_saved
         assert "its log is still there" in await refused(here), "nobody begins anew without a word"
         return
     assert on_disk(here) == [older], "what was put there is left as it is"
-    assert "not of one time" in await refused(here), "the log of the other one is still there"
+    assert "do not belong together" in await refused(here), "the log of the other one is still there"
     without_log(here)
     shutil.copy(here, there)  # this process still has the other one open, as a node that has ended has not
     assert await payload_in(there) == b"100"
@@ -313,7 +313,7 @@ async def test_a_node_that_ends_leaves_the_log_of_a_new_file_alone(here: Path) -
 
 
 async def test_a_log_that_is_deleted_is_missed(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.sqlite_location.LOOK", 0.0)
+    monkeypatch.setattr("ringcast.runtime.stores.sqlite_location.CHECK_INTERVAL", 0.0)
     async with opened(here) as store:
         await save(store, b"100")
         without_log(here)
@@ -363,7 +363,7 @@ async def test_what_cannot_be_opened_says_what_to_do(tmp_path: Path) -> None:
 
 
 async def test_a_file_that_cannot_have_a_log_is_refused(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite says so in its answer only; there is no such file system here, so another one answers for it."""
+    """SQLite reports this only in the PRAGMA's result. A connection subclass stands in for such a file system."""
 
     class Without(sqlite3.Connection):
         def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
@@ -391,7 +391,7 @@ async def test_a_database_in_memory_is_a_store_as_before() -> None:
 
 
 def tables_of_an_application(path: Path, version: int, id: int) -> None:
-    """Make a file as an application does that counts its migrations there."""
+    """Create a file like that of an application which tracks its migrations in the header."""
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS page (text TEXT)")
         connection.execute(f"PRAGMA user_version = {version}")
