@@ -86,7 +86,7 @@ async def refused(address: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("info", "expected"),
     [
         ("redis_version:6.0.16", "is Redis 6.0.16, and the store needs 6.2 or later"),
         ("redis_version:6.2.0", ""),
