@@ -168,7 +168,7 @@ async def test_a_backup_that_is_made_while_the_log_is_copied_back_is_whole(
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from ringcast.runtime.stores import Claim, Write, sqlite, sqlitemark
+from ringcast.runtime.stores import Claim, Write, sqlite, sqlite_mark
 from ringcast.runtime.stores.sqlite import SQLiteStore
 
 async def main(path, when):
@@ -179,7 +179,7 @@ async def main(path, when):
     def die(*_):
         os.kill(os.getpid(), signal.SIGKILL)
     if when == "copied back":
-        sqlitemark.head_of = die
+        sqlite_mark.read_header = die
     elif when == "marked":
         store._file._connection.set_trace_callback(lambda said: "checkpoint" in said and die())
     else:
