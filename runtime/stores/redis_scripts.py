@@ -90,7 +90,9 @@ for at = 6, #KEYS do
   step({{'SET', KEYS[at], reply, 'PXAT', expires}}, {{'DEL', KEYS[at]}})
   step({{'ZADD', replies, ARGV[4], name}})  -- a name without a reply does no harm
 end
-if ARGV[7] == '' then step({{'ZREM', due, ARGV[8]}}) else step({{'ZADD', due, ARGV[7], ARGV[8]}}) end
+local was_due = redis.pcall('ZSCORE', due, ARGV[8])
+local restore = type(was_due) == 'string' and {{'ZADD', due, was_due, ARGV[8]}}  -- a surplus entry does no harm
+step(ARGV[7] == '' and {{'ZREM', due, ARGV[8]}} or {{'ZADD', due, ARGV[7], ARGV[8]}}, restore)
 if ARGV[9] == '0' then
   local old = redis.call('HMGET', row, 'payload')[1]
   step({{'HDEL', row, 'payload'}}, old and {{'HSET', row, 'payload', old}})

@@ -268,6 +268,19 @@ async def test_a_script_that_fails_half_way_leaves_nothing(start: Start, forbidd
         assert found.payload == b"100"
 
 
+@pytest.mark.parametrize("due", [None, 900.0])
+async def test_a_script_that_fails_half_way_keeps_the_saved_reminder(start: Start, due: float | None) -> None:
+    server = start()
+    async with opened(server.address) as store:
+        ver = await claimed(store)
+        await commit(store, saving(ver, due=5.5), 5.0)
+        with asking(server) as admin:
+            admin.execute_command("ACL", "SETUSER", "default", "-hset")
+        with pytest.raises(StoreError):
+            await store.write(saving(ver + 1, due=due))
+        assert await store.due(10.0, None, 10) == [(5.5, "ann")]
+
+
 async def test_a_script_that_cannot_take_back_what_it_did_leaves_the_outcome_open(start: Start) -> None:
     server = start()
     async with opened(server.address) as store:
