@@ -1,17 +1,16 @@
-"""Code that travels says which Python made it, and no other one runs it.
+"""Rejects pickled code from another Python version.
 
-Functions and classes that travel by value are pickled with their bytecode. Bytecode is made for one minor version
-of Python: another one does not refuse it, it runs it as if it were its own, and the process dies. So a pickle that
-holds code begins with a *stamp*, and whoever gets it compares that before anything is loaded (`unstamped`).
+Functions and classes that are pickled by value include their bytecode. Another minor version of Python would run that
+bytecode unchecked and crash. So a pickle with code starts with a version *stamp*, which the receiver checks before
+loading anything (`unstamped`).
 
-The stamp is itself a few steps of pickle, which compare the versions and raise. A node that does not know of stamps,
-of ringcast 0.1.0, runs them when it loads the pickle: it takes what it can run, and refuses the rest, too.
+The stamp consists of pickle instructions that compare the versions and raise. A ringcast 0.1.0 node knows nothing of
+stamps, but runs these instructions while loading, and so rejects foreign code too.
 
-Such a node sends pickles without a stamp. They are taken if all bytecode in them could have been made here: each
-instruction is known, has the room behind it that this Python wants, jumps to the beginning of another, and leaves
-the stack as the next one expects it. All code of the standard library passes that on the Python that has compiled it;
-of what another version has made, only what means the same in both does. To find the bytecode, the pickle is read
-once with nothing in the place of all that it names, so that nothing of it is imported or called.
+A 0.1.0 node sends no stamp. Its pickles are accepted if their bytecode is valid here: every instruction is known, has
+the right inline cache size, jumps to the start of an instruction and keeps the stack depth consistent. The standard
+library passes this check on its own version; foreign code passes only if it means the same in both versions. To find
+the bytecode, the pickle is read with a placeholder for every global, so nothing is imported or called.
 
 References:
     Python's documentation of `dis`: "no guarantees are made that bytecode will not be [...] changed between versions".
@@ -38,19 +37,19 @@ from ringcast.errors import CodecError
 __all__ = ["is_native", "stamped", "unstamped"]
 
 HERE = "{}.{}".format(*sys.version_info)
-"""This Python's version, as far as bytecode goes."""
+"""This interpreter's major and minor version, which determine its bytecode."""
 
 _CODE = b"CodeType"
-"""How cloudpickle names the type of code objects, also in a pickle that stands inside another one."""
+"""cloudpickle's name for the type of code objects; a search for it also finds code in nested pickles."""
 
 _CODE_NAMED = b"\x8c\x08CodeType", b"X\x08\x00\x00\x00CodeType"
-"""The same as a text of its own, by the newer and the older protocols of pickle."""
+"""`_CODE` as a complete pickled string, in the newer and the older pickle protocols."""
 
 _ADVICE = "use one version on all nodes, or put the code in a module that every node can import"
 
 _STAMP = re.compile(rb"cbuiltins\nexec\nX.{4}from importlib\.util import MAGIC_NUMBER as m #([0-9.]+)\n", re.DOTALL)
 
-_LAST = frozenset(
+_TERMINATORS = frozenset(
     {
         "INTERPRETER_EXIT",
         "JUMP_BACKWARD",
@@ -62,15 +61,15 @@ _LAST = frozenset(
         "RETURN_VALUE",
     }
 )
-"""Instructions after which the next one does not follow."""
+"""Instructions that never fall through to the next instruction."""
 
 _SUSPENDS = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 _STOP_ITERATION = bytes((173, 3, 119, 1))
-"""How generators of Python 3.12 end; 3.11 would take it for a jump, and never makes it."""
+"""The last instructions of a Python 3.12 generator. Python 3.11 never emits these bytes, and would read a jump."""
 
 _ENDS_OTHERWISE = {(3, 11): True, (3, 12): False}.get(sys.version_info[:2])
-"""Whether a generator that ends like that is not of this Python (True), or one that does not (False)."""
+"""True if a generator with `_STOP_ITERATION` is foreign, False if a generator without it is, None for no rule."""
 
 
 @functools.cache
@@ -82,20 +81,20 @@ def _stamp() -> bytes:
         f" raise ImportError('a function or class came that Python {HERE} has made, and this is Python %d.%d: "
         f"{_ADVICE}'%sys.version_info[:2])"
     ).encode()
-    # The function, the text, both called, and what that returns dropped; then the pickle follows.
+    # Push `exec` and the source, call, and pop the result. The real pickle follows.
     return b"cbuiltins\nexec\nX" + len(source).to_bytes(4, "little") + source + b"\x85R0"
 
 
 def stamped(pickled: bytes) -> bytes:
-    """Return a pickle with the version of this Python ahead of it, if it holds code."""
+    """Prefix a pickle with this Python's version stamp if the pickle contains code."""
     return _stamp() + pickled if any(name in pickled for name in _CODE_NAMED) else pickled
 
 
 def unstamped(pickled: bytes) -> bytes:
-    """Return a pickle as it was before `stamped`; nothing of it was loaded.
+    """Check and remove a pickle's version stamp, without loading the pickle.
 
     Raises:
-        CodecError: If it holds code that another version of Python has made.
+        CodecError: If the pickle contains code from another Python version.
     """
     stamp = _stamp()
     if pickled.startswith(stamp):
@@ -108,60 +107,60 @@ def unstamped(pickled: bytes) -> bytes:
 
 
 def _refuse(maker: str) -> NoReturn:
-    raise CodecError(f"a function or class came that {maker} has made, and this node runs Python {HERE}: {_ADVICE}")
+    raise CodecError(f"received a function or class that {maker} has made, and this node runs Python {HERE}: {_ADVICE}")
 
 
 # ---- pickles without a stamp -----------------------------------------------------------------------
 
 
 def _codes_in(pickled: bytes) -> list[tuple[bytes, int, int, str]]:
-    """Return of each code object in a pickle its bytecode, the size of its stack, its flags and its name."""
+    """Return the bytecode, stack size, flags and name of each code object in a pickle."""
     found: list[tuple[bytes, int, int, str]] = []
 
-    class Nothing(type):
-        """Makes the one class that stands for everything; it is a class, for pickle wants one in some places."""
+    class PlaceholderType(type):
+        """The placeholder's metaclass. The placeholder is a class because some pickle instructions require one."""
 
         def __call__(cls, *args: Any, **kwargs: Any) -> Any:
             return anything(*args)
 
         def __setitem__(cls, key: object, value: object) -> None:
-            """Hold nothing."""
+            """Discard the item."""
 
     def anything(*args: Any) -> Any:
         for arg in args:
-            if type(arg) is bytes and _CODE in arg:  # maybe a pickle, which would be loaded by what is called here
+            if type(arg) is bytes and _CODE in arg:  # possibly a nested pickle that the real callable would load
                 with contextlib.suppress(Exception):
                     found.extend(_codes_in(arg))
-        return Stand
+        return Placeholder
 
-    class Stand(metaclass=Nothing):
+    class Placeholder(metaclass=PlaceholderType):
         def __new__(cls, *args: Any, **kwargs: Any) -> Any:
             return anything(*args)
 
         __setstate__ = append = extend = add = staticmethod(anything)
 
     def named(kind: str) -> Any:
-        return take if kind == "CodeType" else Stand
+        return take if kind == "CodeType" else Placeholder
 
     def take(*args: Any) -> Any:
         found.append((args[6], args[4], args[5], args[11]))
-        return Stand
+        return Placeholder
 
     class Reader(pickle.Unpickler):
         def find_class(self, module: str, name: str, /) -> Any:
             if name == "_builtin_type":
                 return named
-            return take if (module, name) == ("types", "CodeType") else Stand
+            return take if (module, name) == ("types", "CodeType") else Placeholder
 
         def persistent_load(self, pid: Any, /) -> Any:
-            return Stand
+            return Placeholder
 
     Reader(io.BytesIO(pickled)).load()
     return found
 
 
 def is_native(code: bytes, stack: int, flags: int, name: str) -> bool:
-    """Say whether bytecode could have been made by this Python, or means the same in it.
+    """Return whether bytecode is valid for this Python version.
 
     Args:
         code: A code object's ``co_code``.
@@ -169,28 +168,28 @@ def is_native(code: bytes, stack: int, flags: int, name: str) -> bool:
         flags: Its ``co_flags``.
         name: Its ``co_name``.
     """
-    if not _knows_itself():
+    if not _passes_self_test():
         return False
-    return _fits(code, stack, flags, name)
+    return _is_consistent(code, stack, flags, name)
 
 
 @functools.cache
-def _knows_itself() -> bool:
-    """Say whether the rules hold for this Python at all: one that is newer than they are may have others."""
-    samples = (_stamp.__wrapped__, stamped, unstamped, _codes_in, _steps, _fits, _sample)
+def _passes_self_test() -> bool:
+    """Return whether the rules accept this interpreter's own bytecode; a future Python may need other rules."""
+    samples = (_stamp.__wrapped__, stamped, unstamped, _codes_in, _decode, _is_consistent, _sample)
     codes = [cast("CodeType", cast("Any", sample).__code__) for sample in samples]
-    return all(_fits(code.co_code, code.co_stacksize, code.co_flags, code.co_name) for code in codes)
+    return all(_is_consistent(code.co_code, code.co_stacksize, code.co_flags, code.co_name) for code in codes)
 
 
 async def _sample(values: Any) -> Any:
-    """Have instructions in its code that the other samples have not; never called."""
+    """Provide asynchronous instructions for the self-test; never called."""
     async with values as value:
         async for one in value:
             yield await one
 
 
-def _steps(code: bytes) -> dict[int, tuple[int, int, int]] | None:
-    """Return each instruction with its argument and its end, by its beginning; None if they are not of this Python."""
+def _decode(code: bytes) -> dict[int, tuple[int, int, int]] | None:
+    """Map each instruction's offset to its opcode, argument and end; return None if the bytecode is malformed."""
     steps: dict[int, tuple[int, int, int]] = {}
     begin = at = high = 0
     while at < len(code):
@@ -198,7 +197,7 @@ def _steps(code: bytes) -> dict[int, tuple[int, int, int]] | None:
         name = opcode.opname[number]
         if opcode.opmap.get(name) != number or name == "CACHE":
             return None
-        end = at + 2 + 2 * _room(number, name)
+        end = at + 2 + 2 * _cache_entries(number, name)
         if end > len(code) or any(code[at + 2 : end]):
             return None
         if name == "EXTENDED_ARG":
@@ -210,15 +209,15 @@ def _steps(code: bytes) -> dict[int, tuple[int, int, int]] | None:
     return steps
 
 
-def _room(number: int, name: str) -> int:
-    """Return how many units behind an instruction are kept for what the interpreter notes there."""
+def _cache_entries(number: int, name: str) -> int:
+    """Return the number of inline cache entries that follow an instruction."""
     room: Any = cast("Any", opcode)._inline_cache_entries
     return int(room.get(name, 0) if hasattr(room, "get") else room[number])  # by name from Python 3.13 on
 
 
-def _fits(code: bytes, stack: int, flags: int, name: str) -> bool:
-    """Follow the code from its beginning, through all branches, and see that it finds the stack as it needs it."""
-    steps = _steps(code) if len(code) % 2 == 0 else None
+def _is_consistent(code: bytes, stack: int, flags: int, name: str) -> bool:
+    """Return whether jump targets and stack depths are consistent along all branches."""
+    steps = _decode(code) if len(code) % 2 == 0 else None
     if steps is None or all(opcode.opname[number] != "RESUME" for number, _, _ in steps.values()):
         return False
     if flags & _SUSPENDS and name != "<lambda>" and (_STOP_ITERATION in code) is _ENDS_OTHERWISE:
@@ -237,13 +236,13 @@ def _fits(code: bytes, stack: int, flags: int, name: str) -> bool:
         number, arg, end = steps[at]
         step = opcode.opname[number]
         if step == "RETURN_GENERATOR":
-            branches.append((end, depth + 1))  # with what was sent into it, by the time it goes on
+            branches.append((end, depth + 1))  # resuming pushes the value that was sent
             continue
         argument = arg if number >= opcode.HAVE_ARGUMENT else None
         if "JUMP" in step or step in ("FOR_ITER", "SEND"):
             to = end - 2 * arg if "BACKWARD" in step else end + 2 * arg
             branches.append((to, depth + dis.stack_effect(number, argument, jump=True)))
-        if step not in _LAST:
+        if step not in _TERMINATORS:
             branches.append((end, depth + dis.stack_effect(number, argument, jump=False)))
         elif step == "RETURN_VALUE" and depth != 1:
             return False

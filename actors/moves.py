@@ -1,21 +1,19 @@
-"""Handlers that run no code but their own: those that only move values, and those that compute besides.
+"""Bytecode analysis that finds handlers simple enough to run without the full set-up of a turn.
 
-``async def total(self): return self._total`` is what many asks are for. A handler that *only moves values* returns an
-argument, a constant or an attribute, or keeps an argument. It calls nothing, and nothing that could be somebody's
-method in disguise, as an operator, an item or a property may be. So nothing can find out in which task or context it
-runs, whose turn it is, or how deep in the stack it stands, and it needs none of what a turn has to have around it. It
-has no effect that is not done when it returns, and to run it twice does what running it once does. (What it lets go of
-may have a finalizer. That may run anywhere as it is.)
+``async def total(self): return self._total`` only *moves* values: it returns or stores arguments, constants and plain
+attributes. It uses no call, operator, subscript or property, so no code can observe its task, context, turn or stack
+depth. Its effects are complete when it returns, and it is safe to run twice. (A value that it drops may have a
+finalizer, but finalizers can run anywhere.)
 
-``async def add(self, n): self._total += n`` *only computes*: it has operators and items, too. They may run methods of
-the values, which cannot wait for anything, but may look at the context in which they run, as `Decimal` does. So such
-a handler needs a clean context, but none of its own turn in it.
+``async def add(self, n): self._total += n`` also *computes*: it uses operators or subscripts. These may call methods of
+the values, which cannot await but can read context variables, as `Decimal` does. Such a handler needs a clean context,
+but no turn in that context.
 
-The code of the function is read once for each class. What is not known for sure to be harmless is not: the price
-of a mistake is a handler that sees its caller's context variables, and the gain is some hundred nanoseconds.
+Each handler is analysed once per class. Unknown instructions count as unsafe: a mistake would show a handler its
+caller's context variables, to save a few hundred nanoseconds.
 
 References:
-    Python documentation, "dis": what the instructions do; they differ between versions, the tests run under each.
+    Python documentation, "dis". The instructions differ between versions, so the tests run under each version.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from typing import Any
 
 
 class Reach(IntEnum):
-    """What the code of a handler may do; each of them may do what the ones before it do."""
+    """How much a handler's code can do. Each level includes the lower levels."""
 
     MOVES = 0
     COMPUTES = 1
@@ -50,8 +48,10 @@ _MOVES = {
     "RETURN_CONST": (0, 0),
     "RERAISE": (0, 0),
 }
-"""Instructions that run no other code, if attributes are those of the actor itself, and plain ones; what each takes
-from the stack, and what it puts there."""
+"""Instructions that run no other code, with the number of values that each pops and pushes.
+
+Attribute instructions qualify only for plain attributes of the actor itself.
+"""
 
 _COMPUTES = {
     "BINARY_OP": (2, 1),
@@ -65,10 +65,10 @@ _COMPUTES = {
     "UNARY_NOT": (1, 1),
     "TO_BOOL": (1, 1),
 }
-"""The same of those that may run methods of values, and those only."""
+"""Instructions that can run only methods of their operands, with the number of values that each pops and pushes."""
 
 _LIKE = {"LOAD_FAST_BORROW": "LOAD_FAST", "LOAD_SMALL_INT": "LOAD_CONST"}
-"""Instructions of Python 3.14 that do what an older one does, only quicker."""
+"""Instructions of Python 3.14 and later, mapped to their older equivalents."""
 
 _PAIRS = {
     "LOAD_FAST_LOAD_FAST": ("LOAD_FAST", "LOAD_FAST"),
@@ -78,11 +78,11 @@ _PAIRS = {
 }
 
 _ACCESSES = ("__getattribute__", "__getattr__", "__setattr__")
-"""What a class may have that runs with each access to an attribute, or to one that is missing."""
+"""Methods with which a class intercepts attribute access."""
 
 
 def reach_of(function: object, cls: type[Any]) -> Reach:
-    """Return what a handler of a class may do, as far as its code tells for sure."""
+    """Return the lowest `Reach` that the bytecode of a handler of `cls` guarantees."""
     if not isinstance(function, FunctionType):
         return Reach.ANYTHING
     code = function.__code__
@@ -92,7 +92,7 @@ def reach_of(function: object, cls: type[Any]) -> Reach:
         return Reach.ANYTHING
     reach = Reach.MOVES
     own = code.co_varnames[0]
-    stack: list[bool] = []  # of each value whether it is the actor itself
+    stack: list[bool] = []  # for each value, whether it is the actor itself
     for name, argument in _instructions(function):
         if name == "COPY":
             stack.append(stack[-int(str(argument))])
@@ -115,19 +115,19 @@ def reach_of(function: object, cls: type[Any]) -> Reach:
 
 
 def _instructions(function: FunctionType) -> Iterator[tuple[str, object]]:
-    """Yield names and arguments; an instruction that does the work of two (from 3.13 on) as two."""
+    """Yield each instruction's name and argument, splitting the combined instructions of Python 3.13 and later."""
     for instruction in dis.get_instructions(function):
         name, argument = instruction.opname, instruction.argval
         if name in _PAIRS:
             yield from zip(_PAIRS[name], argument, strict=True)
         elif name == "CALL_INTRINSIC_1" and instruction.argrepr == "INTRINSIC_STOPITERATION_ERROR":
-            yield "NOP", None  # each coroutine ends with it, from 3.12 on
+            yield "NOP", None  # ends every coroutine since Python 3.12
         else:
             yield _LIKE.get(name, name), argument
 
 
 def _is_plain(cls: type[Any], name: str) -> bool:
-    """Return whether to get or set an attribute of an instance runs no code."""
+    """Return whether getting and setting an instance attribute runs no user code."""
     found: object = getattr_static(cls, name, None)
     kind = type(found)
     return kind is MemberDescriptorType or not any(

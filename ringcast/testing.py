@@ -11,12 +11,12 @@
             await c.settled()
             assert await cart.items() == []     # its state was in memory
 
-The nodes are real ones; time, network, chance and threads are simulated, so a minute takes milliseconds and
-a test that failed fails again with the same seed. With the plugin for pytest, which comes with ringcast,
-``pytest --ringcast-seeds=100`` runs each such test a hundred times, each time with other timings.
+The nodes are real. Time, the network, randomness and threads are simulated, so a minute takes milliseconds and a
+failure is reproducible from its seed. With the bundled pytest plugin, ``pytest --ringcast-seeds=100`` runs each such
+test a hundred times with different timings.
 
-What may be used in such a test is asyncio, time and random as modules see them that define actors; real
-sockets, files of other programs and threads are not part of it. See docs/testing.md.
+Tests can use asyncio, and also `time` and `random` in modules that define actors. Real sockets, other programs'
+files and real threads are not simulated. See docs/testing.md.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from .runtime.node.node import Node
 from .runtime.simulation import Network, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.simulation import LIMIT
-from .runtime.simulation.story_refs import Borrowed, BorrowedStream
+from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
 from .security.variables import variable
 
 __all__ = [
@@ -59,10 +59,10 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 SETTLED = 90.0
-"""Virtual seconds within which a cluster must have one view again; seeds and old members are dialled each 30 s."""
+"""The default timeout of `Cluster.settled`, in virtual seconds. Nodes retry seeds and former members every 30 s."""
 
-WATCHFUL = 1.0
-"""Virtual seconds that `Cluster.settled` waits for connections between members that cannot be there."""
+CONNECT_GRACE = 1.0
+"""Virtual seconds that `Cluster.settled` waits for connections between members, which a cut path may prevent."""
 
 _running: list[Simulation] = []
 
@@ -71,7 +71,7 @@ class ClusterNode:
     """One node of a simulated cluster, and the process that it runs in."""
 
     def __init__(self, sim: Simulation, name: str, options: dict[str, Any]) -> None:
-        """Be the node on the machine of that name; it is started by `Cluster.start`."""
+        """Represent the node on the machine `name`; `Cluster.start` starts the node."""
         self._sim = sim
         self._options = options
         self.name = name
@@ -82,56 +82,56 @@ class ClusterNode:
 
     @property
     def is_running(self) -> bool:
-        """Whether its process is there; a paused one is."""
+        """Whether the node's process exists, even if it is paused."""
         return self.name in self._sim.nodes
 
     @property
     def is_paused(self) -> bool:
-        """Whether its process is stopped for now."""
+        """Whether the node's process is paused."""
         return self.is_running and self._sim.process(self.name).is_paused
 
     @property
     def has_lease(self) -> bool:
-        """Whether it may act, for it reaches a majority of its cluster; `Node.ready` tells its own process."""
+        """Whether the node holds a lease from a majority. Inside the node's process, use `Node.ready`."""
         return self._sim.lease_left(self.name) > 0
 
     @property
     def node(self) -> Node:
-        """The node itself, to look at; call it by `run`.
+        """The underlying `Node`, for inspection. Use `run` to call its methods.
 
         Raises:
-            ProcessGone: If it does not run.
+            ProcessGone: If the node is not running.
         """
         return self._sim.node(self.name)
 
     @property
     def id(self) -> str:
-        """The node's id; another after each start."""
+        """The node's id, which changes with each start."""
         return self.node.id
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members of its present view."""
+        """The members of the node's current view."""
         return self.node.members
 
     @property
     def view(self) -> View:
-        """Its present view."""
+        """The node's current view."""
         return self.node.view
 
     @property
     def address(self) -> str:
-        """Where others dial it."""
+        """The address at which other nodes connect to this node."""
         return self.node.address
 
     @property
     def dead_letters(self) -> DeadLetters:
-        """Told messages that were not handled, as far as this node knows."""
+        """This node's record of `tell` messages that were not handled."""
         return self.node.dead_letters
 
     def ref(self, cls: type[A], key: Any) -> A:
-        """Return the ref of a keyed actor, as this node's application has it; see `Node.ref`."""
-        return self._borrowed().lend(self.node.ref(cls, key))
+        """Return a ref to a keyed actor whose calls go through this node; see `Node.ref`."""
+        return self._forwarder().wrap_refs(self.node.ref(cls, key))
 
     async def spawn(
         self,
@@ -141,16 +141,16 @@ class ClusterNode:
         on: Placement | None = None,
     ) -> A:
         """Start an actor from this node; see `Node.spawn`."""
-        borrowed = self._borrowed()
-        return borrowed.lend(await self.run(lambda node: node.spawn(props, name, restart, on)))
+        forwarder = self._forwarder()
+        return forwarder.wrap_refs(await self.run(lambda node: node.spawn(props, name, restart, on)))
 
     async def supervise(self, cls: type[A], name: str) -> A:
         """Start a supervisor with its children, once for the cluster; see `Node.supervise`."""
-        borrowed = self._borrowed()
-        return borrowed.lend(await self.run(lambda node: node.supervise(cls, name)))
+        forwarder = self._forwarder()
+        return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))
 
     async def stop(self, ref: object) -> None:
-        """Stop an actor for good; see `Node.stop`."""
+        """Stop an actor permanently; see `Node.stop`."""
         await self.run(lambda node: node.stop(ref))
 
     async def locate(self, ref: object) -> Member:
@@ -158,31 +158,31 @@ class ClusterNode:
         return await self.run(lambda node: node.locate(ref))
 
     def events(self) -> AsyncIterator[Event]:
-        """Iterate over what happens to the membership from this call on; see `Node.events`."""
+        """Iterate over membership events from now on; see `Node.events`."""
         events = self.node.events()
-        return BorrowedStream(self._borrowed(), lambda: events)
+        return ForwardedStream(self._forwarder(), lambda: events)
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts of what happened on this node; see `Node.stats`."""
+        """Return this node's counters; see `Node.stats`."""
         return self.node.stats()
 
     async def run(self, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine in this node's process, as its application would; return what it returns.
+        """Run `work` on this node's application loop and return its result.
 
         Raises:
-            ProcessGone: If the process ends before.
+            ProcessGone: If the process ends first.
         """
         return await self._sim.ask(self.name, work)
 
-    def _borrowed(self) -> Borrowed:
-        return Borrowed(self.node, self._sim.process(self.name))
+    def _forwarder(self) -> ForwardingCaller:
+        return ForwardingCaller(self.node, self._sim.process(self.name))
 
 
 class Cluster:
-    """Nodes that know each other, and what can be done to them. Faults take effect at once."""
+    """A simulated cluster, with methods that inject faults. Faults take effect at once."""
 
     def __init__(self, sim: Simulation, count: int, options: dict[str, Any]) -> None:
-        """Have `count` nodes, none of which runs yet."""
+        """Prepare `count` nodes without starting them."""
         self.sim = sim
         self.nodes = [ClusterNode(sim, f"node-{number}", options) for number in range(count)]
 
@@ -196,25 +196,25 @@ class Cluster:
 
     @property
     def running(self) -> list[ClusterNode]:
-        """The nodes whose processes are there and not paused."""
+        """The nodes that are running and not paused."""
         return [node for node in self.nodes if node.is_running and not node.is_paused]
 
     def ref(self, cls: type[A], key: Any) -> A:
-        """Return the ref of a keyed actor, as the application of the first running node has it.
+        """Return a ref to a keyed actor whose calls go through the first running node.
 
-        It goes on with that node: when it is killed, take another ref.
+        The ref is bound to that node. Get a new ref after killing the node.
         """
         return self._any().ref(cls, key)
 
     def owner(self, ref: object) -> ClusterNode:
-        """Return the node where an actor is, or would be, by the view of the first running node.
+        """Return the node that hosts or would host an actor, according to the first running node.
 
         Raises:
-            Unreachable: If no member hosts it.
-            LookupError: If the view is of before, and its node does not run any more.
+            Unreachable: If no member hosts the actor's class.
+            LookupError: If the view is outdated and the owner is no longer running.
         """
         target, kinds = require_ref(ref, "owner"), self._any().node._host.kinds
-        if target._node is not None:  # where it was spawned; it may have moved since
+        if target._node is not None:  # a spawned actor may have moved from its original node
             for node in self.nodes:
                 if node.is_running and target._key in node.node._host.kinds.named(target._type_name).cells:
                     return node
@@ -231,7 +231,7 @@ class Cluster:
         self.sim.kill(self._named(node))
 
     async def power_off(self, node: ClusterNode | int) -> None:
-        """Let a node's machine vanish in silence."""
+        """Cut the power of a node's machine; its peers see no connection close."""
         self.sim.power_off(self._named(node))
 
     async def pause(self, node: ClusterNode | int) -> None:
@@ -239,11 +239,11 @@ class Cluster:
         self.sim.pause(self._named(node))
 
     async def resume(self, node: ClusterNode | int) -> None:
-        """Let a node's process go on."""
+        """Continue a node's paused process (SIGCONT)."""
         self.sim.resume(self._named(node))
 
     async def block(self, node: ClusterNode | int, seconds: float) -> None:
-        """Let a node's application stand still for so long, as a handler that blocks does; its membership goes on."""
+        """Block a node's application loop for `seconds`; its membership thread keeps running."""
         self.sim.stall(self._named(node), seconds)
 
     async def leave(self, node: ClusterNode | int) -> None:
@@ -251,45 +251,46 @@ class Cluster:
         await self.sim.stop(self._named(node))
 
     async def start(self, node: ClusterNode | int, **options: Any) -> None:
-        """Start a node that does not run; return when it is a member.
+        """Start a node and wait until it is a member.
 
         Args:
-            node: Which.
-            options: Of this start, beside those of the cluster, such as ``labels={"gpu": "1"}``.
+            node: A node that is not running, or its index.
+            options: `Node` arguments that override the cluster's for this start, such as ``labels={"gpu": "1"}``.
         """
         name = self._named(node)
         usual = self.nodes[[node.name for node in self.nodes].index(name)]._options
         await self.sim.start(name, **(usual | options))
 
     async def partition(self, *sides: Collection[ClusterNode | int]) -> None:
-        """Cut all paths between nodes of different sides; nodes that no side names are on the last."""
+        """Cut all paths between nodes on different sides. Unlisted nodes join the last side."""
         self.sim.partition(*([self._named(node) for node in side] for side in sides))
 
     async def cut(self, source: ClusterNode | int, target: ClusterNode | int) -> None:
-        """Let nothing through from one node to another; the other way stays open."""
+        """Drop all packets from `source` to `target`; the other direction is unaffected."""
         self.sim.cut(self._named(source), self._named(target))
 
     async def heal(self) -> None:
-        """Let everything through again."""
+        """Restore all network paths."""
         self.sim.heal()
 
-    # ---- looking -------------------------------------------------------------------------------------
+    # ---- inspection ----------------------------------------------------------------------------------
 
     async def until(self, condition: Callable[[], bool], within: float, what: str) -> float:
-        """Wait until something is so, looking each 50 ms; return the seconds it took.
+        """Poll `condition` every 50 ms until it is true; return the virtual seconds waited.
 
         Raises:
-            AssertionError: If it is not within so many virtual seconds; `what` names it.
+            AssertionError: After `within` virtual seconds. The message includes `what`.
         """
         return await self.sim.until(condition, within, what)
 
     async def settled(self, within: float = SETTLED) -> float:
-        """Wait until all running nodes have one view that holds them and nobody else, and leases under it.
+        """Wait until the running nodes hold leases and share a view of exactly these nodes.
 
-        Return the virtual seconds it took. What has no quorum never settles: of two nodes one that is silent.
+        Return the virtual seconds waited. A cluster without a quorum never settles, for example two nodes of which one
+        is powered off.
 
         Raises:
-            AssertionError: If it takes longer than `within` virtual seconds.
+            AssertionError: After `within` virtual seconds.
         """
 
         def is_settled() -> bool:
@@ -302,13 +303,13 @@ class Cluster:
                 for view in views
             )
 
-        def is_watchful() -> bool:
+        def is_connected() -> bool:
             return all(self.sim.watches_all(node.name) for node in self.running) or self.sim.now > until
 
         took = await self.sim.until(is_settled, within, "one view of all running nodes")
-        # Who is killed in the very milliseconds in which it joins is missed as slowly as one that is silent.
-        until = self.sim.now + WATCHFUL
-        return took + await self.sim.until(is_watchful, within, "connections that prove a death")
+        # Until its peers have connected to a new node, they would detect its kill only by timeout.
+        until = self.sim.now + CONNECT_GRACE
+        return took + await self.sim.until(is_connected, within, "connections that prove a death")
 
     def _any(self) -> ClusterNode:
         if not self.running:
@@ -321,14 +322,14 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
-    """Start a cluster in the running simulation; at the end its nodes leave.
+    """Start a cluster in the running simulation. The nodes leave when the block ends.
 
     Args:
-        count: How many nodes.
-        options: Of every `Node`, such as ``config=NodeConfig(ask_timeout=1)``.
+        count: The number of nodes.
+        options: Arguments for every `Node`, such as ``config=NodeConfig(ask_timeout=1)``.
 
     Raises:
-        RuntimeError: Outside of `simulated` and `run`.
+        RuntimeError: If used outside `simulated` and `run`.
     """
     if not _running:
         raise RuntimeError(
@@ -348,16 +349,16 @@ async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
 
 
 def run(main: Callable[[], Coroutine[Any, Any, T]], seed: int = 0, *, limit: float = LIMIT, **options: Any) -> T:
-    """Run a coroutine in virtual time, to its end, and return what it returns.
+    """Run a coroutine in virtual time and return its result.
 
     Args:
-        main: Makes the coroutine.
-        seed: What everything is drawn from.
-        limit: Virtual seconds that it may take.
-        options: Of `Simulation`.
+        main: A coroutine function without arguments.
+        seed: The source of all randomness.
+        limit: The time limit, in virtual seconds.
+        options: Arguments for `Simulation`.
 
     Raises:
-        Stalled: If it takes longer, or waits for what can never happen.
+        Stalled: If the coroutine exceeds the limit or deadlocks.
     """
     sim = Simulation(seed, observers=[OneViewPerNumber()], **options)
     _running.append(sim)
@@ -378,15 +379,15 @@ def simulated(
 
 
 def simulated(test: Any = None, *, limit: float = LIMIT, **options: Any) -> Any:
-    """Make a test of a coroutine function: it runs in virtual time, once for each seed.
+    """Decorate an async test so that it runs in virtual time, once for each seed.
 
-    Seeds come from pytest's ``--ringcast-seed`` (the first) and ``--ringcast-seeds`` (how many); without the
-    plugin there is one, of the environment's ``RINGCAST_SEED`` or 0.
+    Seeds come from pytest's ``--ringcast-seed`` (the first) and ``--ringcast-seeds`` (how many). Without the plugin the
+    only seed is the environment variable ``RINGCAST_SEED``, or 0.
 
     Args:
-        test: The coroutine function; its other parameters are fixtures, as ever.
-        limit: Virtual seconds that it may take.
-        options: Of `Simulation`.
+        test: The coroutine function; its parameters are fixtures, as usual.
+        limit: The time limit, in virtual seconds.
+        options: Arguments for `Simulation`.
     """
     if test is None:
         return functools.partial(simulated, limit=limit, **options)

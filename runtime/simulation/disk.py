@@ -1,11 +1,9 @@
-"""A simulated disk: a `Disk` that loses in a crash what was not synced.
+"""A simulated `Disk` that loses unsynced data in a crash.
 
-What a crash leaves of an unsynced file is drawn: nothing of the change, all of it, or a part. Names that
-were given or taken without `sync_folder` may be as before, each of the changes by itself being done or not
-in the order in which they came.
+After a crash an unsynced file has, at random, its old content, its new content or a prefix of the new content. Of the
+creations, renames and removals since the last `sync_folder`, a random prefix survives.
 
-A machine has one disk, and the nodes on it have folders there. A lock is the process's that took it: it
-ends with that process, and outlasts nothing.
+A machine has one disk, on which each node has a folder. A lock is released when the process that holds it ends.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ from collections.abc import Callable
 
 
 class _File:
-    """One file's content: as programs see it, and as it is sure to be after a crash."""
+    """A file's current content, and its content at the last sync."""
 
     __slots__ = ("content", "synced")
 
@@ -29,12 +27,12 @@ class VirtualDisk:
     """The disk of one machine.
 
     Attributes:
-        syncs: How often a file or the folder was synced.
-        on_sync: Is called at each; a simulation may let it take time.
+        syncs: The number of file and folder syncs.
+        on_sync: Called on every sync, so that a simulation can make syncs slow.
     """
 
     def __init__(self, rng: random.Random) -> None:
-        """Be empty; what a crash leaves is drawn from `rng`."""
+        """Create an empty disk; `rng` decides which data survives a crash."""
         self._rng = rng
         self._files: dict[str, _File] = {}
         self._synced: dict[str, _File] = {}
@@ -101,11 +99,11 @@ class VirtualDisk:
         self._locked.discard(path)
 
     def unlock_all(self) -> None:
-        """The process is gone that had locked anything."""
+        """Release all locks, because the machine's process has ended."""
         self._locked.clear()
 
     def crash(self) -> None:
-        """The machine has lost its power: keep what was synced, and of the rest what the seed says."""
+        """Simulate a power loss: keep the synced data and a random part of the rest."""
         kept = self._rng.randint(0, len(self._changes))
         self._files = dict(self._changes[kept - 1] if kept else self._synced)
         for path in sorted(self._files):
@@ -117,7 +115,7 @@ class VirtualDisk:
         self._changes.clear()
 
     def erase(self) -> None:
-        """Be another disk, with nothing on it."""
+        """Delete all files, as if the disk had been replaced."""
         self._files, self._synced = {}, {}
         self._changes.clear()
 
@@ -141,16 +139,16 @@ class VirtualDisk:
 
 
 class VirtualFolder:
-    """One folder on the disk of a machine: what `Folder` is on a real one."""
+    """A folder on a simulated disk; the substitute for `Folder`."""
 
     def __init__(self, disk: VirtualDisk, path: str) -> None:
-        """Use that folder."""
+        """Use the folder at `path`."""
         self._disk = disk
         self._path = path.rstrip("/")
         self._has_lock = False
 
     def __str__(self) -> str:
-        """Show where it is."""
+        """Return the folder's path."""
         return self._path
 
     def read(self, path: str) -> bytes:
@@ -203,4 +201,4 @@ class VirtualFolder:
 
 
 def _at_once() -> None:
-    """Take no time."""
+    """Do nothing: by default a sync takes no time."""

@@ -1,11 +1,10 @@
-"""`VirtualLoop`: asyncio's event loop in virtual time, one for each thread of a simulated process.
+"""`VirtualLoop`: an asyncio event loop in virtual time, one for each thread of a simulated process.
 
-A process of a real node has two loops on two threads: the application's and the membership's. Each is
-a `VirtualLoop` here, with a queue of its own, so that one can stand still while the other goes on. What
-they read as time is their machine's clock, which starts anywhere and may run fast or slow.
+A real node runs two loops on two threads: the application's and the membership's. Each becomes a `VirtualLoop` with its
+own queue, so one loop can stall while the other runs. Both read their machine's clock, which has a random origin and
+may drift.
 
-A loop that was stopped for good (its process was killed) takes nothing more, and what its tasks would
-still have done is never done.
+The loops of a killed process accept no more callbacks, and their tasks never resume.
 """
 
 from __future__ import annotations
@@ -28,20 +27,20 @@ if TYPE_CHECKING:
 
 
 class VirtualLoop(RefusingLoop):
-    """One loop of one simulated process.
+    """An event loop of a simulated process.
 
     Attributes:
-        name: Machine and purpose, for traces.
-        process: The process that it belongs to.
-        queue: What is to run, in order.
-        is_listed: Whether the world knows that there is something in the queue.
-        is_paused: Whether nothing runs for now.
-        is_dead: Whether nothing will ever run again.
-        lead: How far the running callback is ahead of the world, in its seconds: it has blocked.
+        name: The machine's name and the loop's purpose, for traces.
+        process: The process that owns the loop.
+        queue: The callbacks that are ready to run, in order.
+        is_listed: Whether the loop is in the world's list of ready loops.
+        is_paused: Whether callbacks are held back until `resume`.
+        is_dead: Whether the loop has stopped permanently.
+        lead: World seconds by which the running callback is ahead of the world, because it has called `block`.
     """
 
     def __init__(self, process: Process, purpose: str) -> None:
-        """Belong to a process; there is nothing to do yet."""
+        """Create an idle loop in `process`."""
         self.world = process.world
         self.process = process
         self.name = f"{process.machine.name}/{purpose}"
@@ -55,13 +54,13 @@ class VirtualLoop(RefusingLoop):
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
 
     def __repr__(self) -> str:
-        """Show whose it is."""
+        """Show the loop's name."""
         return f"<VirtualLoop {self.name}>"
 
     # ---- for the world -----------------------------------------------------------------------------
 
     def enqueue(self, handle: Handle) -> None:
-        """Have something run soon."""
+        """Append a handle to the ready queue."""
         if self.is_dead:
             return
         self.queue.append(handle)
@@ -70,7 +69,7 @@ class VirtualLoop(RefusingLoop):
             self.world.make_ready(self)
 
     def enqueue_call(self, function: Callable[..., object], *args: Any) -> None:
-        """Have something called soon, from outside of all loops."""
+        """Schedule a call from outside any loop."""
         self.enqueue(Handle(function, args, self, None))
 
     def pause(self) -> None:
@@ -81,24 +80,24 @@ class VirtualLoop(RefusingLoop):
             self.world.make_idle(self)
 
     def resume(self) -> None:
-        """Go on."""
+        """Undo `pause`."""
         self.is_paused = False
         if self.queue and not self.is_listed and not self.is_dead:
             self.is_listed = True
             self.world.make_ready(self)
 
     def kill(self) -> None:
-        """Run nothing ever again."""
+        """Stop permanently and drop the queued callbacks."""
         self.pause()
         self.is_dead = True
         self.queue.clear()
 
     def block(self, seconds: float) -> None:
-        """The running callback keeps the loop to itself for so long, by its own clock; others go on."""
+        """Simulate a blocking call that takes `seconds` on the machine's clock; other loops keep running."""
         self.lead += seconds / self._clock.rate
 
     def rest(self) -> None:
-        """Take the time that the callback has taken."""
+        """Pause the loop for as long as its last callback has blocked."""
         seconds, self.lead = self.lead, 0.0
         if not self.is_paused:
             self.pause()
@@ -120,7 +119,7 @@ class VirtualLoop(RefusingLoop):
         return self._clock.origin + (self.world.now + self.lead) * self._clock.rate
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]
-        """Run it after what is queued."""
+        """Schedule a callback after the queued callbacks."""
         handle = Handle(callback, args, self, context)
         if self.is_dead:
             return handle
@@ -133,7 +132,7 @@ class VirtualLoop(RefusingLoop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
-        """Run it after what is queued; from another loop of the process."""
+        """Schedule a callback from another loop of the process."""
         if self._is_closed:
             raise RuntimeError("Event loop is closed")
         caller = self.world.current
@@ -144,7 +143,7 @@ class VirtualLoop(RefusingLoop):
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> TimerHandle:
-        """Run it when the machine's clock has gone on by so much."""
+        """Schedule a callback after `delay` seconds on the machine's clock."""
         timer = TimerHandle(self.time() + delay, callback, args, self, context)
         if not self.is_dead:
             timer._scheduled = True  # type: ignore[attr-defined]
@@ -154,7 +153,7 @@ class VirtualLoop(RefusingLoop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> TimerHandle:
-        """Run it at that time of the machine's clock."""
+        """Schedule a callback at the time `when` on the machine's clock."""
         return self.call_later(when - self.time(), callback, *args, context=context)
 
     def _timer_handle_cancelled(self, handle: TimerHandle) -> None:
@@ -170,8 +169,8 @@ class VirtualLoop(RefusingLoop):
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[Any]:
-        """Begin a task."""
-        if self.is_dead:  # what a process that is gone would begin
+        """Create a task; a dead loop returns a cancelled future instead."""
+        if self.is_dead:
             coro.close()
             never: asyncio.Future[Any] = asyncio.Future(loop=self)
             never.cancel()
@@ -179,10 +178,10 @@ class VirtualLoop(RefusingLoop):
         return asyncio.Task(coro, loop=self, name=name, context=context)
 
     def get_task_factory(self) -> None:
-        """There is none."""
+        """Return None: task factories are not simulated."""
 
     def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """Run a function of another thread as one callback: nothing of the simulation leaves its thread."""
+        """Run `func` as an ordinary callback, because the simulation uses no real threads."""
         future = self.create_future()
 
         def run() -> None:
@@ -196,47 +195,47 @@ class VirtualLoop(RefusingLoop):
         self.call_soon(run)
         return future
 
-    # ---- the loop's own life -------------------------------------------------------------------------
+    # ---- life cycle ----------------------------------------------------------------------------------
 
     def is_running(self) -> bool:
-        """A loop runs from its process's beginning to its end."""
+        """Return whether the loop is neither killed nor closed."""
         return not self.is_dead and not self._is_closed
 
     def is_closed(self) -> bool:
-        """Whether it takes nothing more."""
+        """Return whether the loop is closed."""
         return self._is_closed
 
     def close(self) -> None:
-        """Take nothing more."""
+        """Close the loop and drop the queued callbacks."""
         self._is_closed = True
         self.kill()
 
     def get_debug(self) -> bool:
-        """It is never in debug mode: that reads clocks."""
+        """Return False: debug mode would read real clocks."""
         return False
 
     async def shutdown_asyncgens(self) -> None:
-        """Nothing is kept of them."""
+        """Do nothing: the loop does not track asynchronous generators."""
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """There is none."""
+        """Do nothing: the loop has no executor."""
 
     def set_exception_handler(
         self, handler: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None
     ) -> None:
-        """Set who is told of exceptions that nobody caught."""
+        """Set the handler for uncaught exceptions."""
         self._on_error = handler
 
     def get_exception_handler(self) -> Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None:
-        """Return who is told of them."""
+        """Return the handler for uncaught exceptions."""
         return self._on_error
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Note it, for whoever runs the simulation."""
+        """Record an uncaught exception in `Simulation.errors`."""
         self.process.machine.on_error(self.name, context)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Tell of an exception that nobody caught."""
+        """Pass an uncaught exception to the handler."""
         if self.is_dead:
             return
         if self._on_error is None:
@@ -247,15 +246,15 @@ class VirtualLoop(RefusingLoop):
     # ---- sockets -------------------------------------------------------------------------------------
 
     def add_reader(self, fd: Any, callback: Callable[..., Any], *args: Any) -> None:  # type: ignore[override]
-        """Call it whenever the socket has something."""
+        """Run `callback` whenever the socket is readable."""
         cast(VirtualSocket, fd).watch(self, callback, args)
 
     def remove_reader(self, fd: Any) -> bool:
-        """Call it no more."""
+        """Stop watching the socket."""
         return cast(VirtualSocket, fd).unwatch()
 
     async def sock_recv(self, sock: Any, nbytes: int) -> bytes:
-        """Return what there is, at most so many bytes; nothing at the end."""
+        """Receive up to `nbytes` bytes; return empty bytes at EOF."""
         virtual = cast(VirtualSocket, sock)
         while True:
             try:
@@ -264,7 +263,7 @@ class VirtualLoop(RefusingLoop):
                 await self._readable(virtual)
 
     async def sock_accept(self, sock: Any) -> tuple[Any, Any]:
-        """Return the next connection and where it comes from."""
+        """Accept a connection; return its socket and the peer's address."""
         listener = cast(StreamSocket, sock)
         while True:
             try:
@@ -289,7 +288,7 @@ class VirtualLoop(RefusingLoop):
     async def getaddrinfo(
         self, host: Any, port: Any, *, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0
     ) -> list[Any]:
-        """Resolve literals, and names that the simulation has been told of."""
+        """Resolve an IP address or the name of a simulated machine."""
         return self.process.machine.resolve(host, port, type)
 
     async def create_connection(  # type: ignore[override]

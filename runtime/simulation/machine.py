@@ -1,13 +1,12 @@
-"""Machines and the processes on them: clocks, sockets, loops, and the ways in which they fail.
+"""Simulated machines and processes, and their faults.
 
-A machine has an address, a clock and a disk. A process on it has loops (one of the application, and
-what its node starts) and sockets. What can happen to them:
+A machine has an address, a clock and a disk. A process has event loops and sockets. The faults are:
 
-    pause       the process is stopped (SIGSTOP): its kernel still takes what comes
-    stall       one loop stands still, as if its code blocked; the others go on
-    kill        the process is gone at once: its kernel closes its sockets
-    power_off   the machine is gone, in silence; what its disk had not synced is lost
-    power_on    it is back, and its kernel knows no connections
+    pause       the process is stopped (SIGSTOP); the kernel still receives packets
+    stall       one loop stops as if its code blocked; the other loops keep running
+    kill        the process ends at once; the kernel closes its sockets
+    power_off   the machine stops without sending a packet; unsynced data may be lost
+    power_on    the machine boots; the kernel has forgotten all connections
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ CLOSINGS_MAX = 20
 
 
 class ProcessGone(Exception):
-    """What was asked of a process has no answer, for the process is not there any more."""
+    """The simulated process has ended, so a call into it cannot complete."""
 
 
 @dataclass(slots=True)
@@ -45,9 +44,9 @@ class Clock:
     """A machine's clock.
 
     Attributes:
-        origin: Monotonic seconds when the simulation began.
-        wall: Seconds since 1970 at that moment, by this clock.
-        rate: Its seconds in one of the world's.
+        origin: The monotonic time at the start of the simulation, in seconds.
+        wall: The Unix time at the start of the simulation.
+        rate: Seconds of this clock per second of world time.
     """
 
     origin: float = 1000.0
@@ -55,19 +54,19 @@ class Clock:
     rate: float = 1.0
 
     def at(self, now: float) -> float:
-        """Return the monotonic time at which the world's is `now`."""
+        """Convert the world time `now` to this clock's monotonic time."""
         return self.origin + now * self.rate
 
 
 class Machine:
-    """One machine of a simulation.
+    """A simulated machine, which runs at most one process at a time.
 
     Attributes:
-        name: Its name.
-        ip: Its address. All are loopback addresses, where nodes may do without TLS.
-        is_on: Whether it has power.
-        boots: How often it was switched on.
-        process: What runs on it, if something does.
+        name: The host name.
+        ip: A loopback address, so that nodes may run without TLS.
+        is_on: Whether the machine has power.
+        boots: How often the machine was switched on.
+        process: The current process, if any.
     """
 
     def __init__(
@@ -80,7 +79,7 @@ class Machine:
         entropy: random.Random,
         on_error: Callable[[str, dict[str, Any]], None],
     ) -> None:
-        """Be on, and run nothing."""
+        """Create a machine that is switched on and runs no process."""
         self.world = world
         self.network = network
         self.name = name
@@ -106,11 +105,11 @@ class Machine:
 
     @property
     def is_running(self) -> bool:
-        """Whether a process is there, be it paused."""
+        """Whether the machine has a process, even a paused one."""
         return self.process is not None
 
     def boot(self) -> Process:
-        """Start a process; it has an application's loop, and nothing to do yet."""
+        """Start a process with an idle application loop."""
         assert self.process is None, f"{self.name} runs a process already"
         if not self.is_on:
             self.power_on()
@@ -125,7 +124,7 @@ class Machine:
             process.end(closes_sockets=True)
 
     def power_off(self) -> None:
-        """Be gone without a word."""
+        """Cut the power: crash the disk and end the process without closing its connections."""
         self.is_on = False
         self.disk.crash()
         if self.process is not None:
@@ -135,7 +134,7 @@ class Machine:
         self._ports.clear()
 
     def power_on(self) -> None:
-        """Be back; no process runs."""
+        """Switch the machine on without starting a process."""
         if not self.is_on:
             self.is_on = True
             self.boots += 1
@@ -143,10 +142,10 @@ class Machine:
     # ---- the kernel ----------------------------------------------------------------------------------
 
     def take_port(self, sock: VirtualSocket, port: int) -> int:
-        """Bind a socket; port 0 is any free one.
+        """Bind a socket to `port`, or to a free port if `port` is 0; return the port.
 
         Raises:
-            OSError: If it is in use.
+            OSError: If the port is in use.
         """
         while port == 0:
             self._next_port += 1
@@ -163,21 +162,21 @@ class Machine:
             del self._ports[sock.type, sock.local[1]]
 
     def listener(self, port: int) -> StreamSocket | None:
-        """Return who takes connections at a port."""
+        """Return the socket that listens on `port`, if any."""
         sock = self._ports.get((socket.SOCK_STREAM, port))
         return sock if isinstance(sock, StreamSocket) and sock.is_listening else None
 
     def receive_datagram(self, data: bytes, source: Address, port: int) -> None:
-        """A datagram has come."""
+        """Deliver a datagram to the socket bound to `port`, if any."""
         sock = self._ports.get((socket.SOCK_DGRAM, port))
         if isinstance(sock, DatagramSocket):
             sock.receive(data, source)
 
     def resolve(self, host: object, port: object, kind: int = 0) -> list[Any]:
-        """Return what getaddrinfo does; names are those of machines.
+        """Resolve an IP address or a machine's name, like `socket.getaddrinfo`.
 
         Raises:
-            socket.gaierror: If nobody has that name.
+            socket.gaierror: If no machine has that name.
         """
         name = host.decode() if isinstance(host, bytes) else str(host)
         named = [machine.ip for machine in self.network.machines.values() if machine.name == name]
@@ -191,19 +190,19 @@ class Machine:
 
 
 class Process:
-    """One process: its loops, its sockets, and what is asked of it from outside.
+    """A simulated process: its loops, its sockets and the pending calls into it.
 
     Attributes:
         app: The application's loop.
-        loops: All its loops, the application's first.
-        number: Its process id.
-        run: Which of its machine's processes it is, from 1.
-        is_paused: Whether it is stopped.
-        has_ended: Whether it is gone.
+        loops: All loops, starting with `app`.
+        number: The process id.
+        run: 1 for the machine's first process, 2 for its second, and so on.
+        is_paused: Whether the process is stopped (SIGSTOP).
+        has_ended: Whether the process has ended.
     """
 
     def __init__(self, machine: Machine) -> None:
-        """Begin on a machine."""
+        """Create a process on `machine`."""
         self.machine = machine
         self.world = machine.world
         machine.processes += 1
@@ -219,7 +218,7 @@ class Process:
         self.unfinished: list[asyncio.Task[Any]] = []
 
     def open_loop(self, purpose: str) -> VirtualLoop:
-        """Return another loop of this process."""
+        """Create another loop in this process."""
         loop = VirtualLoop(self, purpose)
         if self.is_paused:
             loop.pause()
@@ -237,7 +236,7 @@ class Process:
         raise OSError(errno.EPROTONOSUPPORT, f"sockets of type {kind} are not simulated")
 
     def take_descriptor(self, sock: VirtualSocket) -> int:
-        """Return a number for a socket, which is this process's now."""
+        """Register a socket and return its file descriptor."""
         self._descriptors += 1
         self._sockets[self._descriptors] = sock
         return self._descriptors
@@ -247,7 +246,7 @@ class Process:
         self._sockets.pop(number, None)
 
     def leftovers(self) -> list[str]:
-        """Return what a process still has that has nothing to do any more: open sockets, unfinished tasks."""
+        """Describe the open sockets and unfinished tasks, to detect leaks."""
         tasks = [task.get_coro() for loop in self.loops for task in asyncio.all_tasks(loop)]
         return sorted(
             [f"a socket at {sock.local}" for sock in self._sockets.values()]
@@ -257,36 +256,36 @@ class Process:
     # ---- faults --------------------------------------------------------------------------------------
 
     def pause(self) -> None:
-        """Stop it (SIGSTOP)."""
+        """Stop the process (SIGSTOP)."""
         self.is_paused = True
         for loop in self.loops:
             loop.pause()
 
     def resume(self) -> None:
-        """Let it go on (SIGCONT)."""
+        """Continue the process (SIGCONT)."""
         self.is_paused = False
         for loop in self.loops:
             loop.resume()
 
     def stall(self, loop: VirtualLoop, seconds: float) -> None:
-        """Have one loop do nothing for so long, as if its code blocked."""
+        """Pause one loop for `seconds`, as if its code blocked."""
         loop.pause()
         self.world.later(seconds, lambda: None if self.is_paused else loop.resume())
 
     def reset(self, ip: str) -> None:
-        """Break its connections with another machine, as if a middlebox had sent both ends a reset."""
+        """Break all connections to `ip`, as if a middlebox had sent both ends a reset."""
         for sock in list(self._sockets.values()):
             if isinstance(sock, StreamSocket) and sock.end is not None and sock.end.remote[0] == ip:
                 sock.end.out.target.was_reset()
                 sock.end.was_reset()
 
     def end(self, *, closes_sockets: bool) -> None:
-        """Be gone."""
+        """End the process and fail pending calls with `ProcessGone`."""
         self.has_ended = True
         self.machine.disk.unlock_all()
         for loop in self.loops:
             loop.kill()
-            # Kept, for a task that is dropped would run its `finally`, and nothing runs here any more.
+            # Keep the tasks alive: a collected task would run its `finally` blocks in a dead process.
             self.unfinished.extend(asyncio.all_tasks(loop))
         for sock in list(self._sockets.values()):
             if closes_sockets:
@@ -300,12 +299,12 @@ class Process:
                 answer.set_exception(ProcessGone(f"the process on {self.machine.name} is gone"))
                 answer.exception()
 
-    # ---- from outside --------------------------------------------------------------------------------
+    # ---- calls from other processes ------------------------------------------------------------------
 
     def ask(self, begin: Callable[[], Any], answer: asyncio.Future[Any]) -> None:
-        """Have the application's loop call something, and give what it returns, or awaits, to a future of another.
+        """Call `begin` on the application's loop and put the result, awaited if necessary, into `answer`.
 
-        The future fails with `ProcessGone` if the process ends before.
+        `answer` belongs to another loop. It fails with `ProcessGone` if the process ends first.
         """
         if self.has_ended:
             answer.set_exception(ProcessGone(f"the process on {self.machine.name} is gone"))
@@ -359,13 +358,13 @@ def _settle(answer: asyncio.Future[Any], value: Any, error: BaseException | None
 
 
 def _drop(work: Coroutine[Any, Any, Any]) -> None:
-    """Close a coroutine if it was never begun: its process has ended before."""
+    """Close a coroutine that never started because its process ended first."""
     if inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
         work.close()
 
 
-def silence(process: Process) -> None:
-    """Let the unfinished tasks of a process that is gone go; what they still do has no effect any more."""
+def discard_tasks(process: Process) -> None:
+    """Close the unfinished tasks of an ended process, suppressing their errors and warnings."""
     for task in process.unfinished:
         process.world.enter(cast(VirtualLoop, task.get_loop()))
         task._log_destroy_pending = False  # type: ignore[attr-defined]

@@ -1,7 +1,7 @@
-"""`Air`: discovery by multicast between simulated machines, as zeroconf does it on a real network.
+"""Simulated multicast discovery, the substitute for zeroconf.
 
-Who announces is shown to whoever can hear it and shares a tag, and the other way round; after a heal
-everybody is heard once more. Who is killed says no goodbye.
+A node's announcement reaches every reachable node that shares its tag. All announcements are repeated when the network
+heals. A killed node does not withdraw its announcement.
 """
 
 from __future__ import annotations
@@ -24,45 +24,45 @@ class _Listener:
     gone: Callable[[str], None]
 
 
-class Ether:
-    """What all who announce have in common."""
+class MulticastGroup:
+    """The multicast group that all simulated nodes share."""
 
     def __init__(self, network: Network) -> None:
         """Carry announcements over a network."""
         self.network = network
         self.listeners: dict[_Listener, None] = {}
 
-    def show_all(self) -> None:
-        """Let everybody be heard once more."""
+    def announce_all(self) -> None:
+        """Repeat every node's announcement."""
         for one in list(self.listeners):
-            self.show(one)
+            self.announce(one)
 
-    def show(self, speaker: _Listener) -> None:
-        """Let one be heard by the others."""
+    def announce(self, sender: _Listener) -> None:
+        """Send one node's announcement to all other nodes."""
         for other in list(self.listeners):
-            if other is not speaker:
-                self._tell(speaker, other)
+            if other is not sender:
+                self._send(sender, other)
 
-    def _tell(self, speaker: _Listener, hearer: _Listener) -> None:
-        if speaker.loop.is_dead or speaker.announcement.tags[0] not in hearer.announcement.tags:
+    def _send(self, sender: _Listener, receiver: _Listener) -> None:
+        if sender.loop.is_dead or sender.announcement.tags[0] not in receiver.announcement.tags:
             return
-        address = speaker.announcement.address
+        address = sender.announcement.address
         self.network.after_a_packet(
-            speaker.machine.ip,
-            hearer.machine.ip,
-            lambda: None if hearer.loop.is_dead else hearer.loop.enqueue_call(hearer.found, address),
+            sender.machine.ip,
+            receiver.machine.ip,
+            lambda: None if receiver.loop.is_dead else receiver.loop.enqueue_call(receiver.found, address),
         )
 
     def add(self, listener: _Listener) -> None:
-        """Somebody announces, and listens."""
+        """Add a node and exchange announcements with the other nodes."""
         self.listeners[listener] = None
-        self.show(listener)
+        self.announce(listener)
         for other in list(self.listeners):
             if other is not listener:
-                self._tell(other, listener)
+                self._send(other, listener)
 
     def remove(self, listener: _Listener) -> None:
-        """Somebody takes its announcement back."""
+        """Remove a node and withdraw its announcement."""
         self.listeners.pop(listener, None)
         for other in list(self.listeners):
             self.network.after_a_packet(
@@ -72,37 +72,37 @@ class Ether:
             )
 
 
-class Air:
+class MulticastSource:
     """The `Source` of one simulated node."""
 
     is_explicit = False
 
-    def __init__(self, ether: Ether) -> None:
-        """Announce nothing yet."""
-        self._ether = ether
+    def __init__(self, group: MulticastGroup) -> None:
+        """Create a source that is not started yet."""
+        self._group = group
         self._listener: _Listener | None = None
 
     def __repr__(self) -> str:
-        """Show what it is."""
-        return "Air()"
+        """Show the class name."""
+        return "MulticastSource()"
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
-        """Announce, and show whom it hears."""
-        loop = self._ether.network.world.current
+        """Announce this node and start reporting other nodes."""
+        loop = self._group.network.world.current
         assert loop is not None, "sources run inside the simulation"
         self._listener = _Listener(loop.process.machine, loop, announcement, found, gone)
-        self._ether.add(self._listener)
+        self._group.add(self._listener)
 
     async def announce(self, announcement: Announcement) -> None:
-        """Announce this from now on."""
+        """Replace this node's announcement."""
         if self._listener is not None:
             self._listener.announcement = announcement
-            self._ether.show(self._listener)
+            self._group.announce(self._listener)
 
     async def stop(self) -> None:
-        """Take the announcement back."""
+        """Withdraw this node's announcement."""
         if self._listener is not None:
             listener, self._listener = self._listener, None
-            self._ether.remove(listener)
+            self._group.remove(listener)

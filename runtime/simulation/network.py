@@ -1,9 +1,9 @@
-"""The network between simulated machines: what arrives, when, and what does not.
+"""The simulated network: packet delay, loss, duplication and partitions.
 
-Datagrams are lost, doubled, delayed and so overtake one another. What TCP loses it sends again, so there
-loss is delay (`tcp`). A cut path takes nothing, in one direction or in both, and says nothing about it.
+Datagrams can be lost, duplicated, delayed and therefore reordered. TCP retransmits, so there loss becomes delay (see
+`tcp`). A path can be cut in one or both directions, and then drops packets silently.
 
-All draws come from the simulation's seed. Delays are seconds, chances are from 0 to 1.
+All randomness comes from the simulation's seed. Delays are in seconds, probabilities from 0 to 1.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from .machine import Machine
 
 RESEND = 0.2
-"""Seconds until TCP sends again what was not acknowledged; twice as long each time."""
+"""Seconds until TCP retransmits an unacknowledged segment; doubles with each attempt."""
 
 RESEND_MAX = 120.0
 
 SYN_TIMEOUT = 1.0
-"""Seconds until a first packet of a connection is sent again; twice as long each time."""
+"""Seconds until a SYN is retransmitted; doubles with each attempt."""
 
 SYN_TRIES = 7
 
@@ -32,13 +32,13 @@ UNKNOWN_PATH = 0.001
 
 @dataclass(slots=True)
 class Quality:
-    """How packets fare on the way from one machine to another.
+    """The delay and reliability of a path from one machine to another.
 
     Attributes:
-        delay: Seconds that a packet takes at least.
-        jitter: Seconds that it takes longer, on average; few take much longer.
-        loss: The chance of each packet to be lost.
-        duplicates: The chance of each datagram to arrive twice.
+        delay: The minimum delay of a packet, in seconds.
+        jitter: The typical extra delay, in seconds; the distribution has a long tail.
+        loss: The probability that a packet is lost.
+        duplicates: The probability that a datagram arrives twice.
     """
 
     delay: float = 0.0001
@@ -48,17 +48,17 @@ class Quality:
 
 
 class Network:
-    """Machines by their addresses, and the paths between them.
+    """The machines, by IP address, and the paths between them.
 
     Attributes:
-        quality: Of every path that has none of its own.
-        datagrams: How many were sent.
-        segments: How many segments of TCP were sent.
-        resends_until: When the last of those that were lost has arrived, having been sent again.
+        quality: The default quality of a path.
+        datagrams: The number of datagrams sent.
+        segments: The number of TCP segments sent.
+        resends_until: The world time at which the last retransmitted segment arrives.
     """
 
     def __init__(self, world: World) -> None:
-        """Connect nobody yet."""
+        """Create a network without machines."""
         self.world = world
         self.machines: dict[str, Machine] = {}
         self.quality = Quality()
@@ -77,38 +77,35 @@ class Network:
     # ---- faults ------------------------------------------------------------------------------------
 
     def cut(self, sources: Iterable[Machine], targets: Iterable[Machine]) -> None:
-        """Take nothing from there to there any more; the other direction stays as it is."""
+        """Drop all packets from `sources` to `targets`; the other direction is unaffected."""
         targets = list(targets)
         self._cut.update((one.ip, other.ip) for one in sources for other in targets if one is not other)
 
     def heal(self) -> None:
-        """Let everything through again, and let all paths be as good as `quality`."""
+        """Restore all cut paths and reset every path to `quality`."""
         self._cut.clear()
         self._paths.clear()
 
     def set_path(self, source: Machine, target: Machine, quality: Quality) -> None:
-        """Let packets from there to there fare otherwise than others, until `heal`."""
+        """Override the quality of the path from `source` to `target` until `heal`."""
         self._paths[source.ip, target.ip] = quality
 
     # ---- packets -----------------------------------------------------------------------------------
 
     def is_open(self, source: str, target: str) -> bool:
-        """Whether packets from one IP address get to another: the path is not cut, and somebody is there."""
+        """Return whether the path between two IP addresses is not cut and the target machine is on."""
         if self._cut and (source, target) in self._cut:
             return False
         machine = self.machines.get(target)
         return machine is not None and machine.is_on
 
     def time_of(self, source: str, target: str, *, is_resent: bool) -> float | None:
-        """Return how long a packet takes, in seconds.
+        """Return a packet's random delay in seconds, or None if the packet is lost.
 
         Args:
-            source: From where, an IP address.
-            target: To where.
-            is_resent: Whether what is lost is sent again: then loss is delay.
-
-        Returns:
-            None if it is lost.
+            source: The sender's IP address.
+            target: The receiver's IP address.
+            is_resent: Whether a lost packet is retransmitted, which turns loss into delay.
         """
         quality = self._paths.get((source, target), self.quality) if self._paths else self.quality
         draw = self._draw
@@ -142,20 +139,20 @@ class Network:
                 self.world.later(lead + seconds, _Datagram(self, data, source, target))
 
     def receive_datagram(self, data: bytes, source: tuple[str, int], target: tuple[str, int]) -> None:
-        """A datagram has arrived, if nothing is in its way."""
+        """Deliver a datagram if its path is still open."""
         if self.is_open(source[0], target[0]):
             self.world.trace.arrived(self.world.now, target[0], data)
             self.machines[target[0]].receive_datagram(data, source, target[1])
 
     def after_a_packet(self, source: str, target: str, action: Callable[[], None]) -> None:
-        """Do something when a packet that nobody sends again has made its way; never if it does not."""
+        """Send one packet without retransmission, and call `action` if and when the packet arrives."""
         seconds = self.time_of(source, target, is_resent=False)
         if seconds is not None:
             self.world.later(seconds, lambda: action() if self.is_open(source, target) else None)
 
 
 class _Datagram:
-    """One datagram on its way."""
+    """A datagram in flight."""
 
     __slots__ = ("_data", "_network", "_source", "_target")
 

@@ -1,4 +1,4 @@
-"""What an event loop can do and a simulated one does not: each says so, and nothing reaches the outside."""
+"""Event loop methods that are not simulated. They raise NotImplementedError, so no real I/O can happen."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def _refused(name: str) -> Callable[..., Any]:
 
 
 class RefusingLoop(asyncio.AbstractEventLoop):
-    """The base of `VirtualLoop`: the world runs it, and it has neither files, pipes, signals nor processes."""
+    """The base class of `VirtualLoop`: a loop that `World` drives, without files, pipes, signals or subprocesses."""
 
     run_forever = _refused("run_forever")
     run_until_complete = _refused("run_until_complete")

@@ -1,4 +1,4 @@
-"""`Simulation`: machines that run real nodes, and a story that is told about them.
+"""`Simulation`: runs a test scenario, called a *story*, against real nodes on simulated machines.
 
     async def story(sim: Simulation) -> None:
         for name in ("a", "b", "c"):
@@ -10,9 +10,15 @@
 
     Simulation(seed=1).run(story)
 
-The story runs on a loop of its own, as an operator who sees everything: what it reads of a node it reads
-at once, and what it asks of one (`ask`) runs in the node's process. Whatever it does comes from the seed,
-so a story that failed fails again.
+The story runs on its own loop. It can read any node's state directly, and run code in a node's process with `ask`. All
+randomness comes from the seed, so a failure is reproducible. The node's code contains nothing simulation-specific.
+
+    world.py        virtual time and the scheduler
+    loop.py         an event loop for each simulated thread
+    network.py      packet delivery; tcp.py, sockets.py and transport.py build on it
+    machine.py      machines, processes and their faults; disk.py has their disks
+    substitutes.py  replaces a node's clocks, randomness, sockets and threads
+    checks/         invariants that hold in every story
 """
 
 from __future__ import annotations
@@ -39,33 +45,33 @@ from ..activation.cell import Cell
 from ..node.node import Node
 from ..stores import MemoryStore
 from . import substitutes
-from .machine import Clock, Machine, Process, ProcessGone, silence
-from .multicast import Air, Ether
+from .machine import Clock, Machine, Process, ProcessGone, discard_tasks
+from .multicast import MulticastGroup, MulticastSource
 from .network import Network
 from .world import World
 
 T = TypeVar("T")
 
 SECRET = Secret((Key(sha256(b"simulated clusters").digest(), 1_700_000_000),)).render().encode()
-"""Of every simulated cluster; there is nothing in it to protect."""
+"""The fixed secret of every simulated cluster; it protects nothing."""
 
 PORT = 7400
 LOG_MAX = 2000
-LEFT_OUT = ("node", "cluster", "stack")
-"""Values of log entries that say nothing here: machines have names, and all stacks are the simulation's."""
+HIDDEN_FIELDS = ("node", "cluster", "stack")
+"""Log fields that are not printed: the machine's name identifies the node, and stacks show only the simulation."""
 
 DRIFT_MAX = 0.005
-"""How far a clock's rate is off at most: what the protocol allows."""
+"""The largest relative clock drift, which is the largest that the protocol tolerates."""
 
-LAST_WORDS = 2.0
-"""Seconds after a node has left in which its last words may still be on their way."""
+LEAVE_GRACE = 2.0
+"""Seconds to wait after a node has left, because its last messages may still be in flight."""
 
 LIMIT = 3600.0
 """Virtual seconds that a story may take."""
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class LogEntry:
     """One entry of the log."""
 
     now: float
@@ -75,37 +81,37 @@ class Said:
     values: dict[str, Any]
 
     def __str__(self) -> str:
-        """Show it in a line."""
-        values = " ".join(f"{name}={value!r:.300}" for name, value in self.values.items() if name not in LEFT_OUT)
+        """Format the entry as one line."""
+        values = " ".join(f"{name}={value!r:.300}" for name, value in self.values.items() if name not in HIDDEN_FIELDS)
         return f"{self.now:10.6f} {self.machine:8} {self.level:8} {self.event} {values}"
 
 
 class Observer(Protocol):
-    """Who is told what happens in the nodes, at once; checkers are observers."""
+    """Receives the nodes' events synchronously. Checkers implement this protocol."""
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
-        """The node of that id has installed a view. `run` counts the processes of its machine."""
+        """Handle a view that a node has installed. `run` is the node's `Process.run`."""
         ...
 
     def activated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """A node has made an actor."""
+        """Handle the activation of an actor."""
         ...
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """A node has let an actor go."""
+        """Handle the deactivation of an actor."""
         ...
 
     def ended(self, now: float, machine: str, run: int) -> None:
-        """A process has ended."""
+        """Handle the end of a process."""
         ...
 
     def check(self, now: float) -> None:
-        """Raise AssertionError for what is only seen at the end."""
+        """Raise AssertionError if an invariant was violated; called when the story has ended."""
         ...
 
 
 class SimulatedNode(Node):
-    """A real node that also tells the simulation what it does."""
+    """A real node that also reports its events to the simulation's observers."""
 
     def __init__(self, sim: Simulation, process: Process, **options: Any) -> None:
         """See `Node`."""
@@ -136,26 +142,26 @@ class SimulatedNode(Node):
         host.started = on_started  # type: ignore[method-assign]
         host._remove = on_removed  # type: ignore[method-assign]
 
-    def vanish(self) -> None:
-        """The process is gone: what is outside of the simulation is not to know the node any more."""
+    def unregister(self) -> None:
+        """Remove the node from global state that outlives the simulation, because its process has ended."""
         forget: Callable[[], None] | None = getattr(self, "_forget_definitions", None)
         if forget is not None:
-            with contextlib.suppress(ValueError):  # it has left, or was leaving
+            with contextlib.suppress(ValueError):  # already removed by `leave`
                 forget()
 
 
 class Simulation:
-    """One world, and what is done to it.
+    """A simulated world, with methods to start nodes, inject faults and inspect the cluster.
 
     Attributes:
-        seed: Everything that is drawn comes from it.
-        rng: For the story's own choices.
-        network: Its `quality` may be changed at any time.
-        machines: By name, in the order in which they were first named.
-        observers: Who is told what happens.
-        log: The latest that nodes have logged.
-        store: Where durable actors keep their state; it outlives every process.
-        errors: Exceptions that nobody caught, as the loops have reported them.
+        seed: The source of all randomness.
+        rng: A random generator for the story's own choices.
+        network: The network, whose `quality` may be changed at any time.
+        machines: The machines by name, in order of creation.
+        observers: The receivers of the nodes' events.
+        log: The latest log entries of all nodes.
+        store: The store of durable actors, which outlives every process.
+        errors: The uncaught exceptions that the loops have reported.
     """
 
     def __init__(
@@ -169,18 +175,18 @@ class Simulation:
         modules: Iterable[str] = (),
         keeps_trace: bool = False,
     ) -> None:
-        """Prepare a world without machines.
+        """Create a simulation without machines.
 
         Args:
-            seed: What everything is drawn from.
-            profile: The membership's numbers for all nodes.
-            tls: Whether connections use TLS. Its randomness is not the simulation's, so two runs of a
-                seed may then differ, and the walls' clocks begin at the present time.
+            seed: The source of all randomness.
+            profile: The membership timing of all nodes.
+            tls: Whether connections use TLS. TLS uses real randomness, so two runs of a seed may then differ. Wall
+                clocks then start at the real time.
             drifts: Whether the machines' clocks run fast or slow, by half a percent at most.
-            observers: See above.
-            modules: Names of modules that are to see simulated time, chance and sockets, besides those of
-                ringcast and those that define actors.
-            keeps_trace: Whether `world.trace.entries` keeps everything.
+            observers: The receivers of the nodes' events.
+            modules: Names of further modules that get simulated time, randomness and sockets. Modules of ringcast and
+                modules that define actors always do.
+            keeps_trace: Whether `world.trace.entries` keeps every entry.
         """
         self.seed = seed
         self.world = World(seed, keeps_trace=keeps_trace)
@@ -188,9 +194,9 @@ class Simulation:
         self.rng = self.world.random("story")
         self.machines: dict[str, Machine] = {}
         self.observers: list[Observer] = list(observers)
-        self.log: deque[Said] = deque(maxlen=LOG_MAX)
+        self.log: deque[LogEntry] = deque(maxlen=LOG_MAX)
         self.errors: list[str] = []
-        self.ether = Ether(self.network)
+        self.ether = MulticastGroup(self.network)
         self.store = MemoryStore("simulated")
         self._nodes: dict[str, SimulatedNode] = {}
         self._drifts = drifts
@@ -198,40 +204,46 @@ class Simulation:
         self._wall = time.time() if tls else 1_800_000_000.0
         self._clocks = self.world.random("clocks")
         self._entropy = self.world.random("machines")
-        self._substitutes = substitutes.Substitutes(self.world, self._said, profile, modules)
+        self._substitutes = substitutes.Substitutes(self.world, self._record_log, profile, modules)
         self._story = Machine(
-            self.world, self.network, "story", "127.0.255.1", Clock(0.0, self._wall, 1.0), self._entropy, self._erred
+            self.world,
+            self.network,
+            "story",
+            "127.0.255.1",
+            Clock(0.0, self._wall, 1.0),
+            self._entropy,
+            self._record_error,
         )
 
     # ---- running -------------------------------------------------------------------------------------
 
     @property
     def now(self) -> float:
-        """Seconds since the simulation began, as nobody inside can know them."""
+        """World time: seconds since the simulation began. Nodes see only their machine's clock."""
         return self.world.now
 
     def run(self, story: Callable[[Simulation], Coroutine[Any, Any, T]], limit: float = LIMIT) -> T:
-        """Tell a story to its end, check it, and return what it returns.
+        """Run a story, then the observers' checks, and return the story's result.
 
         Args:
-            story: Is called once, inside the simulation.
-            limit: Virtual seconds that it may take.
+            story: A coroutine function, called once inside the simulation.
+            limit: The time limit, in virtual seconds.
 
         Raises:
-            Stalled: If it takes longer.
-            AssertionError: If an observer objects.
+            Stalled: If the story exceeds the limit or deadlocks.
+            AssertionError: If a check fails or an exception was not caught.
         """
         substitutes.claim()
         was_collecting = gc.isenabled()
-        # When it runs depends on more than the seed, and what it drops may act: so once, at the end, and only
-        # through what the simulation has made.
+        # Garbage collection runs finalizers at times that the seed does not determine. So collect only once, at the
+        # end, and only objects that the simulation has created.
         gc.disable()
         gc.collect()
         gc.freeze()
         try:
             self._substitutes.install()
             bench = self._story.boot()
-            task: asyncio.Task[T] = bench.app.create_task(self._told(story))
+            task: asyncio.Task[T] = bench.app.create_task(self._run_story(story))
             task.add_done_callback(lambda _: self.world.stop())
             try:
                 self.world.run(self.world.now + limit)
@@ -247,29 +259,29 @@ class Simulation:
             if was_collecting:
                 gc.enable()
         try:
-            told = task.result()
+            result = task.result()
             for observer in self.observers:
                 observer.check(self.now)
             assert not self.errors, "exceptions that nobody caught:\n" + "\n".join(self.errors)
         except BaseException as error:
             self._explain(error)
             raise
-        return told
+        return result
 
-    async def _told(self, story: Callable[[Simulation], Coroutine[Any, Any, T]]) -> T:
+    async def _run_story(self, story: Callable[[Simulation], Coroutine[Any, Any, T]]) -> T:
         return await story(self)
 
     def _explain(self, error: BaseException) -> None:
-        said = "\n".join(str(entry) for entry in list(self.log)[-40:])
+        entries = "\n".join(str(entry) for entry in list(self.log)[-40:])
         error.add_note(
-            f"simulation of seed {self.seed!r}, after {self.now:.6f} virtual seconds; the last entries:\n{said}"
+            f"simulation of seed {self.seed!r}, after {self.now:.6f} virtual seconds; the last entries:\n{entries}"
         )
 
     def _tear_down(self) -> None:
-        """Let nothing of the simulation run or complain any more."""
+        """Kill all processes and discard their tasks without warnings."""
         self._story.kill()
         for node in self._nodes.values():
-            node.vanish()
+            node.unregister()
         self._nodes.clear()
         machines = [*self.machines.values(), self._story]
         for machine in machines:
@@ -278,25 +290,25 @@ class Simulation:
             warnings.simplefilter("ignore")
             for machine in machines:
                 for process in machine.former:
-                    silence(process)
+                    discard_tasks(process)
                 machine.former.clear()
             self.ether.listeners.clear()
             self.world.forget()
             gc.collect()
 
     def digest(self) -> str:
-        """Return the hash of all that has happened: equal for equal runs."""
+        """Return the hash of the trace; identical runs have the same hash."""
         return self.world.trace.digest()
 
-    def _said(self, level: str, event: str, values: dict[str, Any]) -> None:
+    def _record_log(self, level: str, event: str, values: dict[str, Any]) -> None:
         loop = self.world.current
         machine = "?" if loop is None else loop.process.machine.name
         error = values.get("exc_info")
         if isinstance(error, BaseException):
             values["exc_info"] = "".join(traceback.format_exception_only(error)).strip()
-        self.log.append(Said(self.now, machine, level, event, values))
+        self.log.append(LogEntry(self.now, machine, level, event, values))
 
-    def _erred(self, where: str, context: dict[str, Any]) -> None:
+    def _record_error(self, where: str, context: dict[str, Any]) -> None:
         error = context.get("exception")
         text = "" if error is None else "".join(traceback.format_exception(error))
         self.errors.append(f"{self.now:.6f} {where}: {context.get('message')}\n{text}")
@@ -304,7 +316,7 @@ class Simulation:
     # ---- machines and nodes ----------------------------------------------------------------------------
 
     def machine(self, name: str) -> Machine:
-        """Return a machine, which is made when it is first named."""
+        """Return the machine called `name`, creating it on first use."""
         machine = self.machines.get(name)
         if machine is None:
             number = len(self.machines) + 1
@@ -313,16 +325,16 @@ class Simulation:
                 clock.rate = 1 + self._clocks.uniform(-DRIFT_MAX, DRIFT_MAX)
             ip = f"127.0.{number >> 8}.{number & 255}"
             machine = self.machines[name] = Machine(
-                self.world, self.network, name, ip, clock, self._entropy, self._erred
+                self.world, self.network, name, ip, clock, self._entropy, self._record_error
             )
         return machine
 
     async def start(self, name: str, **options: Any) -> Node:
-        """Start a node on a machine that runs none, and return it when it is a member.
+        """Start a node on an idle machine, and return the node once it is a member.
 
         Args:
-            name: The machine's.
-            options: Of `Node`; those that matter for being simulated have defaults.
+            name: The machine's name.
+            options: Arguments for `Node`; they override the simulation's defaults.
         """
         machine = self.machine(name)
         process = machine.boot()
@@ -330,7 +342,7 @@ class Simulation:
         options = {
             "cluster": "simulated",
             "listen": f"{machine.ip}:{PORT}",
-            "discovery": [Air(self.ether)],
+            "discovery": [MulticastSource(self.ether)],
             "secret": SECRET,
             "tls": None if self._tls else False,
             "store": lambda: self.store,
@@ -345,10 +357,10 @@ class Simulation:
         return self._nodes[name]
 
     async def stop(self, name: str) -> None:
-        """Have a node leave; its process ends. What the node has left open or running is an error."""
+        """Make a node leave and end its process. Leaked sockets and tasks fail the simulation."""
         node, process = self.node(name), self.process(name)
         await process.spawn(node.leave())
-        await asyncio.sleep(LAST_WORDS)
+        await asyncio.sleep(LEAVE_GRACE)
         if process.has_ended:
             return
         left = process.leftovers()
@@ -367,7 +379,7 @@ class Simulation:
 
     @property
     def nodes(self) -> dict[str, Node]:
-        """The nodes whose processes are there, by machine."""
+        """The nodes with a live process, by machine name."""
         return {
             name: self._nodes[name]
             for name, machine in self.machines.items()
@@ -386,17 +398,17 @@ class Simulation:
         return process
 
     def name_of(self, node_id: str) -> str:
-        """Return the machine of a node that runs; raises KeyError if it does not."""
+        """Return the name of a running node's machine; raise KeyError if the node is not running."""
         for name, node in self.nodes.items():
             if node.id == node_id:
                 return name
         raise KeyError(node_id)
 
     async def ask(self, name: str, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine in a node's process, and return what it returns.
+        """Run `work` in a node's process and return its result.
 
         Raises:
-            ProcessGone: If the process ends before.
+            ProcessGone: If the process ends first.
         """
         node, process = self.node(name), self.process(name)
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -410,7 +422,7 @@ class Simulation:
         self._end(name, self.machine(name).kill)
 
     def power_off(self, name: str) -> None:
-        """Let a machine vanish in silence, with what its disk had not synced."""
+        """Cut a machine's power: peers are not notified, and unsynced data may be lost."""
         self._end(name, self.machine(name).power_off)
 
     def _end(self, name: str, end: Callable[[], None]) -> None:
@@ -419,7 +431,7 @@ class Simulation:
         node = self._nodes.pop(name, None)
         end()
         if node is not None:
-            node.vanish()
+            node.unregister()
         if was_running:
             for observer in self.observers:
                 observer.ended(self.now, name, machine.processes)
@@ -429,18 +441,18 @@ class Simulation:
         self.process(name).pause()
 
     def resume(self, name: str) -> None:
-        """Let it go on, as SIGCONT does."""
+        """Continue a machine's paused process, as SIGCONT does."""
         self.process(name).resume()
 
     def stall(self, name: str, seconds: float, *, thread: str = "app") -> None:
-        """Have one of a node's loops (``app`` or ``membership``) do nothing for so long."""
+        """Block one of a node's loops (``app`` or ``membership``) for `seconds`."""
         process = self.process(name)
         for loop in process.loops:
             if loop.name.endswith(f"/{thread}"):
                 process.stall(loop, seconds)
 
     def partition(self, *sides: Collection[str]) -> None:
-        """Cut all paths between machines of different sides; those that no side names are on the last."""
+        """Cut all paths between machines on different sides. Unlisted machines join the last side."""
         named = {name for side in sides for name in side}
         rest = [name for name in self.machines if name not in named]
         groups = [[self.machine(name) for name in sorted(side)] for side in sides]
@@ -451,28 +463,28 @@ class Simulation:
                     self.network.cut(one, other)
 
     def cut(self, source: str, target: str) -> None:
-        """Let nothing through from one machine to another; the other way stays open."""
+        """Drop all packets from `source` to `target`; the other direction is unaffected."""
         self.network.cut([self.machine(source)], [self.machine(target)])
 
     def heal(self) -> None:
-        """Let everything through, and let everybody be heard."""
+        """Restore all network paths and repeat all multicast announcements."""
         self.network.heal()
-        self.ether.show_all()
+        self.ether.announce_all()
 
     def reset(self, one: str, other: str) -> None:
-        """Break all connections between two machines; both ends take it for the other's doing."""
+        """Reset all connections between two machines; each end sees a reset by its peer."""
         machine = self.machine(one)
         if machine.process is not None:
             machine.process.reset(self.machine(other).ip)
 
-    # ---- looking -----------------------------------------------------------------------------------
+    # ---- inspection --------------------------------------------------------------------------------
 
     def lineage_of(self, name: str) -> str:
-        """Return the lineage by which partitions are open on a machine; its loop may not know it yet."""
+        """Return the lineage on a node's membership thread, which may be ahead of the application's loop."""
         return self._nodes[name]._membership.view.lineage
 
     def watches_all(self, name: str) -> bool:
-        """Whether a node has the connections whose end would prove another one's death."""
+        """Return whether a node is connected to every member whose death it has to detect."""
         driver = self._nodes[name]._membership._driver
         participant = driver._participant if driver is not None else None
         return participant is not None and all(
@@ -480,15 +492,15 @@ class Simulation:
         )
 
     def lineage_state_of(self, name: str) -> LineageState | None:
-        """Return a node's part in its lineage, to look at; None while it belongs to none."""
+        """Return a node's agreement state for inspection, or None while the node belongs to no lineage."""
         driver = self._nodes[name]._membership._driver
         participant = driver._participant if driver is not None else None
         return participant._agreement.lineage_state if participant is not None else None
 
     def hopeless(self) -> list[str]:
-        """Return the nodes whose lineage has lost its quorum for good, as nobody inside can know.
+        """Return the machines whose lineage has permanently lost its quorum, which no node can know.
 
-        What could have proved the death of the missing voters is gone, too. An operator has to dissolve it.
+        The death of the missing voters can no longer be proved, so an operator has to dissolve the lineage.
         """
         lineage_states = {
             name: lineage_state for name in self.nodes if (lineage_state := self.lineage_state_of(name)) is not None
@@ -506,14 +518,14 @@ class Simulation:
         return lost
 
     def lease_left(self, name: str) -> float:
-        """Return for how many seconds of its own clock a machine's node may act; 0 if it may not."""
+        """Return the rest of a node's lease in seconds of its own clock, or 0 without a lease."""
         node = self._nodes.get(name)
         if node is None:
             return 0.0
         return max(0.0, node._parts.gate.until - self.machine(name).clock.at(self.now))
 
     def serves(self) -> str:
-        """Return what keeps the nodes that run from being one cluster that serves everything; empty if nothing."""
+        """Return why the running nodes are not one cluster that serves all partitions, or "" if they are."""
         members = sorted((node._membership.me.id, node._membership.me.incarnation) for node in self.nodes.values())
         opened: dict[str, int] = {}
         for name, node in self.nodes.items():
@@ -538,10 +550,10 @@ class Simulation:
         return ""
 
     async def until(self, condition: Callable[[], bool], within: float, what: str, every: float = 0.05) -> float:
-        """Wait until something is so; return how long that took.
+        """Wait until `condition` is true; return the virtual seconds waited.
 
         Raises:
-            AssertionError: If it is not within so many virtual seconds.
+            AssertionError: After `within` virtual seconds. The message includes `what`.
         """
         begun = self.now
         while not condition():
@@ -551,7 +563,7 @@ class Simulation:
         return self.now - begun
 
     def agree(self, count: int) -> bool:
-        """Whether all nodes that run have one view, of so many members."""
+        """Return whether all running nodes have the same view, with `count` members."""
         views = [node._host.kinds.view for node in self.nodes.values()]
         first = views[0] if views else None
         return (
@@ -574,5 +586,5 @@ class Simulation:
 
 
 def simulate(story: Callable[[Simulation], Coroutine[Any, Any, T]], seeds: Sequence[int], **options: Any) -> list[T]:
-    """Tell a story once for each seed, and return what each returned."""
+    """Run a story once for each seed and return the results."""
     return [Simulation(seed, **options).run(story) for seed in seeds]

@@ -1,7 +1,7 @@
-"""Sockets of simulated processes: what `socket.socket` is there.
+"""Simulated sockets, the substitute for `socket.socket`.
 
-They have the calls that the runtime makes, and are always non-blocking. `watch` is what a loop's
-`add_reader` does: the callback runs as long as there is something to read.
+They are always non-blocking and implement only the methods that the runtime calls. `watch` implements a loop's
+level-triggered `add_reader`.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ if TYPE_CHECKING:
     from .machine import Process
 
 RECEIVE_BYTES = 212_992
-"""Bytes of datagrams that wait in a socket; more are dropped, as by Linux."""
+"""The size of a UDP receive buffer. Datagrams that do not fit are dropped, as on Linux."""
 
 Address = tuple[str, int]
 
 
 class VirtualSocket:
-    """What both kinds of sockets have.
+    """The base class of UDP and TCP sockets.
 
     Attributes:
-        process: Whose it is.
-        family: As of the real ones.
-        type: As of the real ones.
-        is_closed: Whether it was closed, or its process has ended.
+        process: The process that owns the socket.
+        family: The address family.
+        type: SOCK_DGRAM or SOCK_STREAM.
+        is_closed: Whether the socket was closed or its process has ended.
     """
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Be open, and bound to nothing."""
+        """Create an unbound socket."""
         self.process = process
         self.machine = process.machine
         self.family = family
@@ -49,7 +49,7 @@ class VirtualSocket:
         self._number = process.take_descriptor(self)
 
     def __enter__(self) -> Self:
-        """Be closed at the end."""
+        """Return the socket."""
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -57,24 +57,24 @@ class VirtualSocket:
         self.close()
 
     def fileno(self) -> int:
-        """Return a number; -1 once closed."""
+        """Return the file descriptor, or -1 once closed."""
         return -1 if self.is_closed else self._number
 
     def setblocking(self, flag: bool) -> None:
-        """Nothing blocks here."""
+        """Do nothing: simulated sockets never block."""
 
     def setsockopt(self, level: int, option: int, value: Any) -> None:
-        """Take the options that matter in a simulation; see `StreamSocket`."""
+        """Ignore the option; only `StreamSocket` simulates options."""
 
     def getsockname(self) -> Address:
-        """Return where it is bound."""
+        """Return the local address."""
         return self.local
 
     def bind(self, address: Address) -> None:
-        """Take an address of the machine.
+        """Bind the socket to a local address.
 
         Raises:
-            OSError: If it is not of the machine, or in use.
+            OSError: If the address is in use or belongs to another machine.
         """
         self._check_open()
         host, port = str(address[0]), int(address[1])
@@ -83,7 +83,7 @@ class VirtualSocket:
         self.local = (self.machine.ip if host != "0.0.0.0" else host, self.machine.take_port(self, port))
 
     def close(self) -> None:
-        """Let everything go."""
+        """Close the socket and release its port."""
         if not self.is_closed:
             self.unwatch()
             self.is_closed = True
@@ -93,26 +93,26 @@ class VirtualSocket:
 
     @property
     def is_readable(self) -> bool:
-        """Whether there is something to read, or an end."""
+        """Whether a read would complete without blocking."""
         raise NotImplementedError
 
     def recv(self, count: int) -> bytes:
-        """Return what there is; see the real one."""
+        """Receive up to `count` bytes."""
         raise NotImplementedError
 
     def watch(self, loop: VirtualLoop, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
-        """Have the loop call this whenever there is something to read."""
+        """Run `callback` on `loop` whenever the socket is readable."""
         self._check_open()
         self._watcher = (loop, callback, args)
         self.notify()
 
     def unwatch(self) -> bool:
-        """Call nobody any more; return whether somebody was called."""
+        """Remove the read callback; return whether there was one."""
         watched, self._watcher = self._watcher is not None, None
         return watched
 
     def notify(self) -> None:
-        """Something may be there to read."""
+        """Schedule the read callback if the socket is readable."""
         watcher = self._watcher
         if watcher is not None and not self._is_called and self.is_readable:
             self._is_called = True
@@ -127,7 +127,7 @@ class VirtualSocket:
         self.notify()
 
     def _on_close(self) -> None:
-        """Do what else is to be done at the end."""
+        """Release a subclass's resources."""
 
     def _check_open(self) -> None:
         if self.is_closed:
@@ -142,7 +142,7 @@ class DatagramSocket(VirtualSocket):
     """A UDP socket."""
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Have received nothing."""
+        """Create a socket with an empty receive buffer."""
         super().__init__(process, family, kind)
         self._received: deque[tuple[bytes, Address]] = deque()
         self._received_bytes = 0
@@ -153,7 +153,7 @@ class DatagramSocket(VirtualSocket):
         return bool(self._received)
 
     def connect(self, address: Address) -> None:
-        """Find out where datagrams to there leave; sends nothing."""
+        """Choose the local address for reaching `address`, without sending anything."""
         self.local = (self.machine.ip, self.local[1])
 
     def sendto(self, data: bytes, address: Address) -> int:
@@ -164,7 +164,7 @@ class DatagramSocket(VirtualSocket):
         return len(data)
 
     def receive(self, data: bytes, source: Address) -> None:
-        """A datagram has come from the network."""
+        """Buffer a datagram from the network, or drop it if the buffer is full."""
         if self._received_bytes + len(data) <= RECEIVE_BYTES:
             self._received.append((data, source))
             self._received_bytes += len(data)
@@ -188,7 +188,7 @@ class StreamSocket(VirtualSocket):
     """A TCP socket: one that listens, or one end of a connection."""
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Neither listen nor be connected."""
+        """Create a socket that is neither listening nor connected."""
         super().__init__(process, family, kind)
         self.end: tcp.End | None = None
         self.backlog = 0
@@ -198,7 +198,7 @@ class StreamSocket(VirtualSocket):
         self._keeps_alive = False
 
     def setsockopt(self, level: int, option: int, value: Any) -> None:
-        """Take TCP_USER_TIMEOUT, TCP_KEEPIDLE and SO_KEEPALIVE; the rest makes no difference here."""
+        """Apply TCP_USER_TIMEOUT, TCP_KEEPIDLE or SO_KEEPALIVE; ignore other options."""
         if (milliseconds := tcp.option_value("TCP_USER_TIMEOUT", level, option, value)) is not None:
             self._user_timeout = milliseconds / 1000
         elif (seconds := tcp.option_value("TCP_KEEPIDLE", level, option, value)) is not None:
@@ -212,20 +212,20 @@ class StreamSocket(VirtualSocket):
 
     @property
     def is_readable(self) -> bool:
-        """Whether a connection waits, or data, or an end."""
+        """Whether a connection, data, EOF or an error is pending."""
         return bool(self._waiting) if self.end is None else self.end.is_readable
 
     def listen(self, backlog: int) -> None:
-        """Take connections."""
+        """Start listening for connections."""
         self.backlog = backlog
 
     @property
     def is_listening(self) -> bool:
-        """Whether it takes connections."""
+        """Whether the socket is listening."""
         return self.backlog > 0 and not self.is_closed
 
     def offer(self, end: tcp.End) -> bool:
-        """A connection has come; return whether there is room for it."""
+        """Queue an incoming connection; return False if the backlog is full."""
         if len(self._waiting) >= self.backlog:
             return False
         self._waiting.append(end)
@@ -244,7 +244,7 @@ class StreamSocket(VirtualSocket):
         return accepted, end.remote
 
     def attach(self, end: tcp.End) -> None:
-        """Be this end of a connection."""
+        """Attach the socket to one end of a connection."""
         self.end = end
         end.on_change = self.notify
         end.user_timeout, end.idle = self._user_timeout, self._idle
@@ -253,14 +253,14 @@ class StreamSocket(VirtualSocket):
         self.notify()
 
     def connect(self, address: Address, connected: Future[None]) -> None:
-        """Connect; the future tells when that is done, or what is wrong."""
+        """Start connecting; `connected` receives the result or the error."""
         self._check_open()
         if self.local[1] == 0:
             self.local = (self.machine.ip, self.machine.take_port(self, 0))
-        self._knock(address, connected, 0)
+        self._send_syn(address, connected, 0)
 
-    def _knock(self, address: Address, connected: Future[None], tries: int) -> None:
-        """Send the first packet of a connection, and again if nothing comes back."""
+    def _send_syn(self, address: Address, connected: Future[None], tries: int) -> None:
+        """Send a SYN, and retransmit it if no reply arrives."""
         network, here, there = self.machine.network, self.machine.ip, address[0]
 
         def is_wanted() -> bool:
@@ -296,7 +296,7 @@ class StreamSocket(VirtualSocket):
             if tries + 1 >= SYN_TRIES:
                 connected.set_exception(TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
             else:
-                self._knock(address, connected, tries + 1)
+                self._send_syn(address, connected, tries + 1)
 
         lead = self._lead() if tries == 0 else 0.0
         if lead:
@@ -306,7 +306,7 @@ class StreamSocket(VirtualSocket):
         self.machine.world.later(lead + SYN_TIMEOUT * 2**tries, again)
 
     def recv(self, count: int) -> bytes:
-        """Return what has come, at most so many bytes; nothing at the end."""
+        """Receive up to `count` bytes; return empty bytes at EOF."""
         self._check_open()
         if self.end is None:
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")

@@ -1,8 +1,7 @@
-"""Refs for a story: their calls run in the process of a node, as calls of its application do.
+"""Actor refs that a story (a simulated test) can call from its own loop.
 
-A ref belongs to a node, and its calls to the node's loop. A story has a loop of its own, so it gets refs
-that hand each call over to the node's process and wait for what comes back. Refs in answers are handed
-over in the same way, where they stand in lists, tuples, dicts and sets.
+An ordinary ref works only on its node's loop. These refs forward each call to the node's process and await the result.
+Refs in a result are converted too, also inside lists, tuples, dicts and sets.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ class Answer(asyncio.Future[Any]):
     number = 0
 
 
-class Borrowed:
-    """The `Caller` of a story's refs: everything is done by a node in its process."""
+class ForwardingCaller:
+    """The `Caller` of a story's refs, which forwards every operation to a node's process."""
 
     def __init__(self, node: Node, process: Process) -> None:
-        """Hand over to this node."""
+        """Forward calls to `node`, which runs in `process`."""
         self._node = node
         self._process = process
 
@@ -43,19 +42,19 @@ class Borrowed:
         method = getattr(self.own(ref), message.name)
 
         async def ask() -> Any:
-            return self.lend(await method(*args, **kwargs))
+            return self.wrap_refs(await method(*args, **kwargs))
 
         return self.do(ask)
 
     def abandon(self, number: int) -> None:
-        """The call was cancelled together with its answer."""
+        """Do nothing: cancelling the `Answer` has already cancelled the call."""
 
     def stream(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> AsyncIterator[Any]:
         """See `Caller`."""
         method = getattr(self.own(ref), message.name)
-        return BorrowedStream(self, lambda: method(*args, **kwargs))
+        return ForwardedStream(self, lambda: method(*args, **kwargs))
 
     def tell(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[None]:
         """See `Caller`."""
@@ -76,10 +75,10 @@ class Borrowed:
         end: Callable[[], None] = await self.do(watch)
         return lambda: _later(self._process.app, end)
 
-    # ---- handing over --------------------------------------------------------------------------------
+    # ---- forwarding ----------------------------------------------------------------------------------
 
     def do(self, work: Callable[[], Any]) -> Answer:
-        """Call something in the node's process, and await it there."""
+        """Call and await `work` in the node's process."""
         answer = Answer(loop=asyncio.get_running_loop())
         self._process.ask(work, answer)
         return answer
@@ -88,50 +87,50 @@ class Borrowed:
         """Return the node's own ref of the same actor."""
         return type(ref)(self._node._router, ref._type_name, ref._key, ref._node, ref._options)
 
-    def lend(self, value: T) -> T:
-        """Return the value with the node's refs replaced by those for the story."""
-        return cast(T, self._lent(value))
+    def wrap_refs(self, value: T) -> T:
+        """Return `value` with the node's refs replaced by forwarding refs."""
+        return cast(T, self._wrapped(value))
 
-    def _lent(self, value: Any) -> Any:
+    def _wrapped(self, value: Any) -> Any:
         if isinstance(value, ActorRef):
             return type(value)(self, value._type_name, value._key, value._node, value._options)
         kind = _kind(value)
         if kind in _COLLECTIONS:
-            return _COLLECTIONS[kind]([self._lent(part) for part in value])
+            return _COLLECTIONS[kind]([self._wrapped(part) for part in value])
         if kind is dict:
-            return {self._lent(key): self._lent(part) for key, part in value.items()}
+            return {self._wrapped(key): self._wrapped(part) for key, part in value.items()}
         return value
 
 
-class BorrowedStream:
+class ForwardedStream:
     """A streamed reply, read in the node's process item by item."""
 
-    def __init__(self, borrowed: Borrowed, begin: Callable[[], AsyncIterator[Any]]) -> None:
-        """Begin with the first item."""
-        self._borrowed = borrowed
+    def __init__(self, forwarder: ForwardingCaller, begin: Callable[[], AsyncIterator[Any]]) -> None:
+        """Wrap a stream; `begin` opens it when the first item is requested."""
+        self._forwarder = forwarder
         self._begin = begin
         self._items: AsyncIterator[Any] | None = None
 
-    def __aiter__(self) -> BorrowedStream:
+    def __aiter__(self) -> ForwardedStream:
         """Return itself."""
         return self
 
     async def __anext__(self) -> Any:
         """Return the next item."""
-        found = await self._borrowed.do(self._next)
+        found = await self._forwarder.do(self._next)
         if found is None:
             raise StopAsyncIteration
         return found[0]
 
     async def aclose(self) -> None:
-        """Read no more."""
-        await self._borrowed.do(self._close)
+        """Close the stream."""
+        await self._forwarder.do(self._close)
 
     async def _next(self) -> tuple[Any] | None:
         if self._items is None:
             self._items = self._begin()
         try:
-            return (self._borrowed.lend(await anext(self._items)),)
+            return (self._forwarder.wrap_refs(await anext(self._items)),)
         except StopAsyncIteration:
             return None
 

@@ -1,12 +1,11 @@
-"""What stands in for the outside world while a simulation runs: clocks, chance, sockets, files, threads and logs.
+"""Replaces clocks, randomness, sockets, files, threads and loggers while a simulation runs.
 
-The runtime has no parameter for each of these, and pays nothing for being simulated: its modules import
-`time.monotonic`, `socket`, `os.urandom` and so on as any program does. While a simulation runs, each of
-these names in the modules of ringcast, and in those that define actors, stands for a substitute; at the end
-every name is what it was. A module that is loaded meanwhile is found at the next node's start.
+The runtime imports `time.monotonic`, `socket`, `os.urandom` and so on directly. A simulation patches these globals in
+ringcast's modules and in modules that define actors, and restores them at the end. A module that is imported meanwhile
+is patched when the next node starts.
 
-Tried and rejected: a clock as a parameter (one look-up more on each call's way), and replacing functions in
-`time` itself (threads and test runners read it, too).
+Injecting a clock would cost every real call an extra look-up. Patching `time` itself would affect other threads and the
+test runner.
 """
 
 from __future__ import annotations
@@ -46,15 +45,15 @@ if TYPE_CHECKING:
     from .machine import Clock, Process
     from .world import World
 
-OURS = "ringcast."
-LATE = (archive, authority, membership, sqlite)
-"""What else a node would load while the simulation runs: here before, so that no name in them is missed."""
+PATCHED_PREFIX = "ringcast."
+LAZY_MODULES = (archive, authority, membership, sqlite)
+"""Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
-NOT_OURS = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
+UNPATCHED_PREFIXES = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
 
 
-class StandIn:
-    """A module with some names replaced; the others are the real one's."""
+class ModuleProxy:
+    """A proxy for a module that overrides some attributes."""
 
     def __init__(self, real: ModuleType, names: dict[str, Any]) -> None:
         """Stand in for `real`."""
@@ -62,21 +61,21 @@ class StandIn:
         self._real = real
 
     def __getattr__(self, name: str) -> Any:
-        """Return what the real module has."""
+        """Return the real module's attribute."""
         return getattr(self._real, name)
 
 
 class Substitutes:
-    """What stands in for what, in one simulation."""
+    """The patches of one simulation."""
 
     def __init__(self, world: World, log: Callable[..., None], profile: Profile, modules: Iterable[str]) -> None:
-        """Make the substitutes; `install` puts them in place.
+        """Create the substitutes; `install` applies them.
 
         Args:
-            world: Whose time it is.
-            log: Takes each log entry: level, event, and its values.
-            profile: The membership's numbers.
-            modules: Names of further modules that are to see the simulated world.
+            world: The source of time and randomness.
+            log: Called with the level, event and fields of each log entry.
+            profile: The membership timing.
+            modules: Names of further modules to patch.
         """
         self._world = world
         self._entropy = world.random("entropy")
@@ -89,7 +88,7 @@ class Substitutes:
         world, entropy = self._world, self._entropy
 
         def process() -> Process:
-            assert world.current is not None, "nobody's code runs now"
+            assert world.current is not None, "no simulated loop is running"
             return world.current.process
 
         def clock() -> Clock:
@@ -174,17 +173,21 @@ class Substitutes:
         table = {id(real): (real, substitute) for real, substitute in functions.items()}
         for real in (time, os, uuid, secrets, socket, random, structlog):
             names = {name: table[id(value)][1] for name, value in vars(real).items() if id(value) in table}
-            table[id(real)] = (real, StandIn(real, names))
+            table[id(real)] = (real, ModuleProxy(real, names))
         # All machines have loopback addresses.
         table[id(PROFILES)] = (PROFILES, {**PROFILES, "local": profile})
         return table
 
     def install(self) -> None:
-        """Put the substitutes in place, in modules that do not have them yet."""
+        """Patch the modules that are not patched yet."""
         theirs = {*self._modules, *defined_modules()}
         table = self._table
         for name, module in list(sys.modules.items()):
-            if id(module) in self._seen or not (name.startswith(OURS) or name in theirs) or name.startswith(NOT_OURS):
+            if (
+                id(module) in self._seen
+                or not (name.startswith(PATCHED_PREFIX) or name in theirs)
+                or name.startswith(UNPATCHED_PREFIXES)
+            ):
                 continue
             self._seen.add(id(module))
             names = vars(module)
@@ -195,7 +198,7 @@ class Substitutes:
                     names[key] = found[1]
 
     def remove(self) -> None:
-        """Put every name back."""
+        """Restore all patched globals."""
         for names, key, value in reversed(self._replaced):
             names[key] = value
         self._replaced.clear()
@@ -203,32 +206,32 @@ class Substitutes:
 
 
 class Log:
-    """A logger that keeps what is said for whoever runs the simulation."""
+    """A logger that writes to `Simulation.log`."""
 
     __slots__ = ("_take", "_values")
 
     def __init__(self, take: Callable[..., None], values: dict[str, Any]) -> None:
-        """Say these values with each entry."""
+        """Pass each entry to `take`, with the fields `values` added."""
         self._take = take
         self._values = values
 
     def bind(self, **values: Any) -> Log:
-        """Return one that says these values, too."""
+        """Return a logger with additional fields."""
         return Log(self._take, {**self._values, **values})
 
     def debug(self, event: str, **values: Any) -> None:
-        """Nobody asked for it."""
+        """Discard a debug entry."""
 
     def info(self, event: str, **values: Any) -> None:
-        """Log."""
+        """Log at the info level."""
         self._take("info", event, {**self._values, **values})
 
     def warning(self, event: str, **values: Any) -> None:
-        """Log."""
+        """Log at the warning level."""
         self._take("warning", event, {**self._values, **values})
 
     def error(self, event: str, **values: Any) -> None:
-        """Log."""
+        """Log at the error level."""
         self._take("error", event, {**self._values, **values})
 
     def exception(self, event: str, **values: Any) -> None:
@@ -236,24 +239,24 @@ class Log:
         self._take("error", event, {**self._values, "exc_info": sys.exc_info()[1], **values})
 
     def critical(self, event: str, **values: Any) -> None:
-        """Log."""
+        """Log at the critical level."""
         self._take("critical", event, {**self._values, **values})
 
 
 _running = threading.Lock()
-"""Held while a simulation runs: two at a time would have one set of names."""
+"""Held while a simulation runs, because two simulations would patch the same globals."""
 
 
 def claim() -> None:
-    """Begin a simulation.
+    """Acquire the process-wide simulation lock.
 
     Raises:
-        RuntimeError: If one runs already in this process.
+        RuntimeError: If a simulation is already running.
     """
     if not _running.acquire(blocking=False):
         raise RuntimeError("a simulation runs already in this process: one at a time")
 
 
 def release() -> None:
-    """End it."""
+    """Release the process-wide simulation lock."""
     _running.release()

@@ -1,18 +1,16 @@
-"""TCP between simulated machines, as far as programs can tell: order, windows, and how connections end.
+"""Simulated TCP as programs observe it: ordering, flow control and connection teardown.
 
-A connection has two `End`s, one in the kernel of each machine, and a `Flow` in each direction. What is
-written goes into the flow as segments that arrive in order. A segment that is lost, or meets a cut path,
-is sent again after ever longer pauses, and all that follow wait behind it. A flow takes `WINDOW` bytes
-that the receiver has not read yet.
+A connection has an `End` in each machine's kernel and a `Flow` in each direction. Segments arrive in order. A segment
+that is lost or meets a cut path is retransmitted with exponential backoff, and delays all later segments. A flow holds
+at most `WINDOW` unread bytes.
 
-How connections end, as on Linux:
+Connections end as on Linux:
 
-    FIN      the program closed the socket, or ended (also when it was killed), with nothing unread
-    RST      it did so with something unread; or a segment came for a connection that is not there
-    timeout  nothing was acknowledged for TCP_USER_TIMEOUT; or, where nothing was under way, the
-             questions of SO_KEEPALIVE were not answered for so long
+    FIN      the program closed the socket, exited or was killed, with no unread data
+    RST      the same with unread data; or a segment arrived for an unknown connection
+    timeout  data or keepalive probes were not acknowledged for TCP_USER_TIMEOUT
 
-A machine that loses its power says nothing. When it is back its kernel knows no connection, and resets.
+A machine that loses power sends nothing. After booting it answers segments of old connections with RST.
 """
 
 from __future__ import annotations
@@ -30,33 +28,33 @@ if TYPE_CHECKING:
     from .world import World
 
 WINDOW = 256 * 1024
-"""Bytes that may be under way and unread in one direction."""
+"""The most bytes that can be in flight or unread in one direction."""
 
 USER_TIMEOUT = 924.6
 """Seconds after which Linux gives up if a program sets no TCP_USER_TIMEOUT."""
 
 IDLE = 30.0
-"""Seconds between two looks at an idle connection with SO_KEEPALIVE, if a program sets no TCP_KEEPIDLE."""
+"""Seconds between keepalive probes, if a program sets no TCP_KEEPIDLE."""
 
 ANSWER_TIMEOUT = 9.0
-"""Seconds without an answer to these that end a connection, if a program sets no TCP_USER_TIMEOUT."""
+"""Seconds of unanswered keepalive probes that end a connection, if a program sets no TCP_USER_TIMEOUT."""
 
 
 class End:
-    """One end of a connection, in its machine's kernel.
+    """The kernel's state for one end of a connection.
 
     Attributes:
-        machine: Where it is.
-        local: Its own address.
-        remote: The other end's.
-        error: What ended the connection, once something has.
-        is_closed: Whether its program has closed it, or is gone.
-        on_change: Is called when there is more to read, or an end.
-        on_room: Is called when there is room to write again.
+        machine: The local machine.
+        local: The local address.
+        remote: The peer's address.
+        error: The error that broke the connection, if any.
+        is_closed: Whether the program has closed the socket or has ended.
+        on_change: Called when data, EOF or an error arrives.
+        on_room: Called when the send window has room again.
     """
 
     def __init__(self, machine: Machine, local: tuple[str, int], remote: tuple[str, int]) -> None:
-        """Be one end; `join` connects two."""
+        """Create an unconnected end; `join` connects two ends."""
         self.machine = machine
         self.local = local
         self.remote = remote
@@ -75,18 +73,18 @@ class End:
         self.into: Flow
 
     @property
-    def is_there(self) -> bool:
-        """Whether the kernel still knows it."""
+    def is_alive(self) -> bool:
+        """Whether the kernel still knows the connection."""
         return self.machine.is_on and self._boot == self.machine.boots and self.error is None
 
     # ---- for the program ---------------------------------------------------------------------------
 
     def read(self, count: int) -> bytes:
-        """Return what has come, at most so many bytes; nothing at the end.
+        """Read up to `count` bytes; return empty bytes at EOF.
 
         Raises:
-            BlockingIOError: If nothing is there yet.
-            OSError: If the connection was broken.
+            BlockingIOError: If no data has arrived.
+            OSError: If the connection is broken.
         """
         unread = self._unread
         if not unread:
@@ -128,17 +126,17 @@ class End:
         return self.out.take(data, lead)
 
     def finish(self, lead: float) -> None:
-        """Say that nothing more will be written."""
+        """Shut down the sending direction."""
         if self.error is None:
             self.out.finish(lead)
 
     def close(self, lead: float) -> None:
-        """The program wants to know nothing more of it."""
+        """Close this end: send RST if data is unread, otherwise FIN."""
         if self.is_closed:
             return
         self.is_closed = True
         self.on_change = self.on_room = _nothing
-        if self.error is not None or not self.is_there:
+        if self.error is not None or not self.is_alive:
             return
         if self._unread:
             self.reset_other()
@@ -147,18 +145,18 @@ class End:
             self.finish(lead)
 
     def keep_alive(self) -> None:
-        """Ask from time to time whether the other end is there."""
-        self.machine.network.world.later(self.idle, self._ask)
+        """Schedule the next keepalive probe."""
+        self.machine.network.world.later(self.idle, self._probe)
 
     # ---- for the flows -----------------------------------------------------------------------------
 
     @property
     def unread_bytes(self) -> int:
-        """How many bytes have come and were not read."""
+        """The number of bytes in the receive buffer."""
         return self._unread_bytes
 
     def arrived(self, data: bytes | None) -> None:
-        """Data, or None for the end, has come in its turn."""
+        """Receive the next segment; None is a FIN."""
         if data is None:
             self.is_ended = True
         elif self.is_closed:
@@ -170,32 +168,32 @@ class End:
         self.on_change()
 
     def reset_other(self) -> None:
-        """Tell the other end that there is no connection."""
+        """Send RST to the peer."""
         other = self.out.target
         self.machine.network.after_a_packet(self.local[0], self.remote[0], other.was_reset)
 
     def was_reset(self) -> None:
-        """The other end's kernel says that there is no connection."""
+        """Handle RST from the peer."""
         self.fail(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
 
     def fail(self, error: OSError) -> None:
-        """The connection is broken."""
-        if self.is_there:
+        """Break the connection with `error` and wake the reader and the writer."""
+        if self.is_alive:
             self.error = error
             self.on_change()
             self.on_room()
 
     def timed_out(self) -> None:
-        """Nothing was acknowledged for too long."""
+        """Break the connection with ETIMEDOUT."""
         self.fail(TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
 
-    def _ask(self) -> None:
-        if not self.is_there or self.is_closed:
+    def _probe(self) -> None:
+        if not self.is_alive or self.is_closed:
             return
         network, here, there = self.machine.network, self.local[0], self.remote[0]
         if not (network.is_open(here, there) and network.is_open(there, here)):
             self._stay_unanswered(network.world)
-        elif not self.out.target.is_there:
+        elif not self.out.target.is_alive:
             self.was_reset()
         else:
             self._unanswered_since = None
@@ -209,29 +207,29 @@ class End:
         if left <= 1e-9:
             self.timed_out()
         else:
-            world.later(min(self.idle, left), self._ask)
+            world.later(min(self.idle, left), self._probe)
 
 
 class Flow:
     """One direction of a connection: segments that arrive in order."""
 
     def __init__(self, network: Network, source: End, target: End) -> None:
-        """Carry what `source` writes to `target`."""
+        """Create the flow from `source` to `target`."""
         self.source = source
         self.target = target
         self._network = network
-        self._under_way: deque[tuple[float, bytes | None]] = deque()
-        self._under_way_bytes = 0
+        self._in_flight: deque[tuple[float, bytes | None]] = deque()
+        self._in_flight_bytes = 0
         self._last = 0.0
         self._is_finished = False
         self._wants_room = False
-        self._trouble_since: float | None = None
+        self._unacked_since: float | None = None
         self._pause = RESEND
         self._where = f"{source.local[0]}>{target.local[0]}"
 
     def take(self, data: bytes, lead: float) -> int:
         """Send as much as the window has room for."""
-        room = WINDOW - self._under_way_bytes - self.target.unread_bytes
+        room = WINDOW - self._in_flight_bytes - self.target.unread_bytes
         if room <= 0:
             self._wants_room = True
             return 0
@@ -242,14 +240,14 @@ class Flow:
         return len(data)
 
     def finish(self, lead: float) -> None:
-        """Send the end."""
+        """Send FIN."""
         if not self._is_finished:
             self._is_finished = True
             self._send(None, lead)
 
     def has_been_read(self) -> None:
-        """The receiver has room again: its window's update goes back."""
-        if self._wants_room and self.target.unread_bytes + self._under_way_bytes <= WINDOW // 2:
+        """Send a window update if the sender is blocked and half the window is free."""
+        if self._wants_room and self.target.unread_bytes + self._in_flight_bytes <= WINDOW // 2:
             self._wants_room = False
             source = self.source
             seconds = self._network.time_of(self.target.local[0], source.local[0], is_resent=True)
@@ -261,65 +259,65 @@ class Flow:
         seconds = network.time_of(self.source.local[0], self.target.local[0], is_resent=True)
         when = world.now + lead + (seconds or 0.0)
         if when < self._last:
-            when = self._last  # behind what was sent before
+            when = self._last  # segments arrive in order
         self._last = when
-        self._under_way.append((when, data))
+        self._in_flight.append((when, data))
         if data is not None:
-            self._under_way_bytes += len(data)
+            self._in_flight_bytes += len(data)
         world.later(when - world.now, self._arrive)
 
     def _arrive(self) -> None:
-        if self._trouble_since is None:
+        if self._unacked_since is None:
             self._deliver()
 
     def _deliver(self) -> None:
-        """Hand over what is due, if it gets through and is acknowledged."""
+        """Deliver the segments that are due; retransmit later if the path is cut in either direction."""
         network, world = self._network, self._network.world
         here, there = self.source.local[0], self.target.local[0]
-        if not self._under_way or not self.source.is_there:
-            self._trouble_since = None
+        if not self._in_flight or not self.source.is_alive:
+            self._unacked_since = None
             return
         if not network.is_open(here, there):
             self._wait()
             return
-        while self._under_way and self._under_way[0][0] <= world.now:
-            _, data = self._under_way.popleft()
-            if not self.target.is_there:
+        while self._in_flight and self._in_flight[0][0] <= world.now:
+            _, data = self._in_flight.popleft()
+            if not self.target.is_alive:
                 if self.target.machine.is_on and data is not None:
                     network.after_a_packet(there, here, self.source.was_reset)
                 continue
             if data is not None:
-                self._under_way_bytes -= len(data)
+                self._in_flight_bytes -= len(data)
                 world.trace.arrived(world.now, self._where, data if len(data) < 2048 else data[:2048])
             self.target.arrived(data)
         if network.is_open(there, here):
-            self._trouble_since, self._pause = None, RESEND
+            self._unacked_since, self._pause = None, RESEND
         else:
             self._wait()
 
     def _wait(self) -> None:
-        """Send again later what was not acknowledged."""
+        """Schedule a retransmission."""
         world = self._network.world
-        if self._trouble_since is None:
-            self._trouble_since = world.now
+        if self._unacked_since is None:
+            self._unacked_since = world.now
             world.later(self.source.user_timeout, self._give_up)
         world.later(self._pause, self._try_again)
         self._pause = min(self._pause * 2, RESEND_MAX)
 
     def _try_again(self) -> None:
-        if self._trouble_since is None:
+        if self._unacked_since is None:
             return
         network, here, there = self._network, self.source.local[0], self.target.local[0]
-        if not self._under_way:  # delivered, but nothing of it was acknowledged
+        if not self._in_flight:  # delivered but not acknowledged
             if network.is_open(here, there) and network.is_open(there, here):
-                self._trouble_since, self._pause = None, RESEND
-            elif self.source.is_there:
+                self._unacked_since, self._pause = None, RESEND
+            elif self.source.is_alive:
                 self._wait()
             return
         self._deliver()
 
     def _give_up(self) -> None:
-        since = self._trouble_since
+        since = self._unacked_since
         if since is not None and self._network.world.now - since >= self.source.user_timeout - 1e-9:
             self.source.timed_out()
 
@@ -332,15 +330,15 @@ def join(one: End, other: End) -> None:
 
 
 def refused() -> ConnectionRefusedError:
-    """Return what a dial raises to an address where nobody listens."""
+    """Return the error for connecting to a port without a listener."""
     return ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 
 
 def option_value(name: str, level: int, option: int, value: object) -> int | None:
-    """Return the value of the TCP option of that name; None if it is another one that is set."""
+    """Return `value` if the `setsockopt` arguments set the TCP option `name`, otherwise None."""
     is_it = level == socket.IPPROTO_TCP and option == getattr(socket, name, -1)
     return value if is_it and isinstance(value, int) else None
 
 
 def _nothing() -> None:
-    """Stand in while nobody listens."""
+    """Do nothing; the default callback."""

@@ -1,8 +1,7 @@
-"""The threads of a simulated node: a loop more in its process, and ticks that are timers.
+"""Substitutes for `LoopThread` and `TickThread`: each thread becomes another `VirtualLoop` in the process.
 
-They stand in for `LoopThread` and `TickThread` of the real one. Callbacks of different loops take turns; within
-one of them nothing else runs. The table that two threads share without a lock (`discovery.share`) is where that is
-not enough: there another thread may run between any two steps (`ContestedShare`).
+Loops normally interleave only between callbacks. That is too coarse for `Share`, the table that two threads use without
+a lock, so `ContestedShare` adds preemption points.
 """
 
 from __future__ import annotations
@@ -26,27 +25,27 @@ class VirtualLoopThread:
         work: Callable[[asyncio.AbstractEventLoop], Coroutine[Any, Any, None]],
         on_end: Callable[[BaseException | None], None],
     ) -> None:
-        """Belong to the process whose code makes it."""
+        """Create the thread's loop in the current process."""
         assert world.current is not None, "threads are made inside the simulation"
         self._work = work
         self._on_end = on_end
         self.loop: VirtualLoop = world.current.process.open_loop("membership")
 
     def start(self) -> None:
-        """Begin."""
+        """Start the thread's coroutine."""
         self.loop.call_soon(self._begin)
 
     def call(self, function: Callable[..., object], *args: Any) -> None:
-        """Have the loop call something soon; nothing once it has ended."""
+        """Schedule a call on the thread's loop, unless the loop is closed."""
         if not self.loop.is_closed():
             self.loop.call_soon_threadsafe(function, *args)
 
     def is_alive(self) -> bool:
-        """Whether it runs."""
+        """Return whether the thread's loop is running."""
         return self.loop.is_running()
 
     def join(self) -> None:
-        """There is nothing to wait for: `on_end` was told already."""
+        """Return at once: `on_end` has already been called."""
 
     def _begin(self) -> None:
         self.loop.create_task(self._work(self.loop)).add_done_callback(self._ended)
@@ -61,7 +60,7 @@ class VirtualTickThread:
     """`TickThread` in a simulation."""
 
     def __init__(self, world: World, name: str, seconds: float, tick: Callable[[], bool]) -> None:
-        """Belong to the process whose code makes it."""
+        """Create the thread's loop in the current process."""
         assert world.current is not None, "threads are made inside the simulation"
         self._loop = world.current.process.open_loop("ticks")
         self._seconds = seconds
@@ -69,11 +68,11 @@ class VirtualTickThread:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Begin."""
+        """Start ticking."""
         self._loop.call_soon_threadsafe(self._wait)
 
     def stop(self) -> None:
-        """Tick no more."""
+        """Stop ticking."""
         self._is_stopped = True
 
     def _wait(self) -> None:
@@ -85,7 +84,7 @@ class VirtualTickThread:
 
 
 class ContestedShare(Share):
-    """`Share` in a simulation: whoever reads or writes how much runs may be preempted there by the other thread."""
+    """A `Share` that lets another thread run whenever the `running` counts are iterated or written."""
 
     __slots__ = ()
 
@@ -96,7 +95,7 @@ class ContestedShare(Share):
 
 
 class _Contested(list[int]):
-    """Counts that are read and written in steps of their own."""
+    """A list of counts with preemption points before iteration and around assignment."""
 
     __slots__ = ("_preempt",)
 

@@ -1,8 +1,7 @@
-"""What has happened in a simulation, as one hash: equal runs have equal hashes.
+"""The trace of a simulation and its hash, used to check determinism.
 
-Everything that is carried out leaves an entry: each callback with its instant, its loop and its name,
-each packet that arrives with its instant, its ends and its bytes. With `is_kept` the entries stay, so
-that two runs that should be equal and are not can be laid side by side.
+Every callback is recorded with its time, loop and name, and every delivered packet with its time, address and checksum.
+With `is_kept` all entries are retained, so two diverging runs can be compared.
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ CHUNK = 2048
 """Entries that are hashed at a time."""
 
 Entry = tuple[float, str, object]
-"""When (seconds since the simulation began), where, and what: a callback's name or a packet's checksum."""
+"""The world time, a loop's name or an address, and a callback's name or a packet's checksum."""
 
 
 class Trace:
-    """The entries of one simulation.
+    """The trace of one simulation.
 
     Attributes:
-        is_kept: Whether the entries stay, for `entries`.
-        entries: What has happened, if they are kept, else what was not hashed yet.
-        count: How many entries there were.
+        is_kept: Whether entries are retained after hashing.
+        entries: All entries if `is_kept`, otherwise the entries not hashed yet.
+        count: The number of entries hashed.
     """
 
     def __init__(self, is_kept: bool = False) -> None:
-        """Begin with nothing."""
+        """Create an empty trace."""
         self.is_kept = is_kept
         self.entries: list[Entry] = []
         self.count = 0
@@ -38,21 +37,21 @@ class Trace:
         self._hashed = 0
 
     def called(self, now: float, where: str, handle: Handle) -> None:
-        """Note a callback."""
+        """Record a callback."""
         self.entries.append((now, where, name_of(handle._callback)))  # type: ignore[attr-defined]
         if len(self.entries) - self._hashed >= CHUNK:
-            self._take_in()
+            self._hash_pending()
 
     def arrived(self, now: float, where: str, data: bytes) -> None:
-        """Note a packet that has arrived."""
+        """Record a delivered packet."""
         self.entries.append((now, where, crc32(data)))
 
     def digest(self) -> str:
         """Return the hash of everything until now."""
-        self._take_in()
+        self._hash_pending()
         return self._hash.hexdigest()
 
-    def _take_in(self) -> None:
+    def _hash_pending(self) -> None:
         fresh = self.entries[self._hashed :]
         self._hash.update(repr(fresh).encode())
         self.count += len(fresh)
@@ -63,7 +62,7 @@ class Trace:
 
 
 def name_of(callback: Any) -> str:
-    """Return the same name for a callback in every process: no address of an object stands in it."""
+    """Return a name for a callback that contains no memory address, and so is the same in every run."""
     name = getattr(callback, "__qualname__", None)
     if name is not None:
         return str(name)

@@ -1,4 +1,4 @@
-"""The transport of a simulated TCP connection, as asyncio's own behaves on a socket."""
+"""An asyncio transport for simulated TCP connections, modelled on asyncio's socket transport."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ READ_BYTES = 256 * 1024
 """Bytes that are read at a time."""
 
 HIGH_WATER = 64 * 1024
-"""Bytes unsent above which the protocol is told to pause; it goes on at a quarter of that."""
+"""Buffered bytes above which the protocol pauses writing. Writing resumes at a quarter of this size."""
 
 
 class Transport(asyncio.Transport):
-    """Between one socket and one protocol."""
+    """Connects a simulated socket to an asyncio protocol."""
 
     def __init__(self, loop: VirtualLoop, sock: StreamSocket, protocol: asyncio.BaseProtocol) -> None:
-        """Take the socket; `begin` reads from it."""
+        """Wrap a connected socket; `begin` starts reading."""
         super().__init__()
         assert sock.end is not None
         self._loop = loop
@@ -45,7 +45,7 @@ class Transport(asyncio.Transport):
         return f"<Transport {self._end.local} to {self._end.remote}>"
 
     def begin(self) -> None:
-        """Read from now on."""
+        """Start reading."""
         if not self._is_closing and not self._is_reading_paused:
             self._sock.watch(self._loop, self._on_readable, ())
 
@@ -82,7 +82,7 @@ class Transport(asyncio.Transport):
             data = data[count:]
 
     def pause_reading(self) -> None:
-        """Read no more for now."""
+        """Stop reading until `resume_reading`."""
         if not self._is_closing and not self._is_reading_paused:
             self._is_reading_paused = True
             self._sock.unwatch()
@@ -95,13 +95,13 @@ class Transport(asyncio.Transport):
                 self._sock.watch(self._loop, self._on_readable, ())
 
     def is_reading(self) -> bool:
-        """Whether it reads."""
+        """Return whether the transport is reading."""
         return not self._is_closing and not self._is_reading_paused
 
     # ---- writing -----------------------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Send it, now or when there is room."""
+        """Send `data`, buffering the part that does not fit in the window."""
         if self._is_finished:
             raise RuntimeError("Cannot call write() after write_eof()")
         if not data or self._is_lost or (self._is_closing and not self._unsent):
@@ -124,7 +124,7 @@ class Transport(asyncio.Transport):
             self._protocol.pause_writing()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        """Send all of it."""
+        """Send several buffers."""
         self.write(b"".join(list_of_data))
 
     def _on_room(self) -> None:
@@ -150,11 +150,11 @@ class Transport(asyncio.Transport):
                 self._end.finish(self._loop.lead)
 
     def can_write_eof(self) -> bool:
-        """One direction can end before the other."""
+        """Return True: half-closing is supported."""
         return True
 
     def write_eof(self) -> None:
-        """Write nothing more."""
+        """Send EOF after the buffered data."""
         if not self._is_closing and not self._is_finished:
             self._is_finished = True
             if not self._unsent:
@@ -169,12 +169,12 @@ class Transport(asyncio.Transport):
         return self._low, self._high
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set when the protocol is told to pause."""
+        """Set the high and low water marks of the write buffer."""
         if high is None:
             high = HIGH_WATER if low is None else 4 * low
         self._high, self._low = high, high // 4 if low is None else low
 
-    # ---- the end -----------------------------------------------------------------------------------
+    # ---- closing -----------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Close, once everything was sent."""
@@ -192,7 +192,7 @@ class Transport(asyncio.Transport):
         self._lose(None)
 
     def is_closing(self) -> bool:
-        """Whether it closes or is closed."""
+        """Return whether the transport is closing or closed."""
         return self._is_closing
 
     def _break(self, error: OSError) -> None:
@@ -212,16 +212,16 @@ class Transport(asyncio.Transport):
         finally:
             self._sock.close()
 
-    # ---- odds --------------------------------------------------------------------------------------
+    # ---- accessors ---------------------------------------------------------------------------------
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return ``peername``, ``sockname`` or ``socket``."""
         return self._names.get(name, default)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Tell another protocol from now on."""
+        """Replace the protocol."""
         self._protocol = cast(asyncio.Protocol | asyncio.BufferedProtocol, protocol)
 
     def get_protocol(self) -> asyncio.BaseProtocol:
-        """Return who is told."""
+        """Return the current protocol."""
         return self._protocol

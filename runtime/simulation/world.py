@@ -1,11 +1,10 @@
-"""The world of a simulation: virtual time, what is due, and whose turn it is.
+"""Virtual time and the scheduler of a simulation.
 
-There is one clock that nobody in the simulation sees; every machine has its own, which may run fast or
-slow (`loop`). The world jumps to the next thing that is due when nobody has anything to do. Callbacks
-of one loop run in order; between loops the seed chooses who is next, so another seed is another
-interleaving. A callback takes `MOMENT` on the world's clock, and longer if it says so (`Loop.block`).
+Simulated code never sees world time, only its machine's drifting clock. When all loops are idle, world time jumps to
+the next timer. Callbacks of one loop run in order. The seed chooses which loop runs next, so each seed gives another
+interleaving. A callback takes `MOMENT`, plus any time that it blocks (`VirtualLoop.block`).
 
-Nothing here reads a real clock, and nothing waits.
+The scheduler never reads a real clock and never sleeps.
 """
 
 from __future__ import annotations
@@ -28,31 +27,31 @@ MOMENT = 1e-6
 """Seconds that a callback takes: a loop that is never idle does not stop time for the others."""
 
 PREEMPTED = 0.7
-"""The chance of each callback of another thread to run where a thread may be preempted."""
+"""The probability that another thread's next callback runs at a preemption point."""
 
 CANCELLED_MAX = 1000
-"""Cancelled timers that may lie in the heap before it is cleared of them, if they are half of it."""
+"""Cancelled timers are purged once they exceed both this number and half of the heap."""
 
 
 class Stalled(Exception):
-    """The simulation did not end within its limit of virtual time, or nothing is left that could happen."""
+    """The simulation has exceeded its virtual time limit or is deadlocked."""
 
 
 class World:
-    """Virtual time, and everything that is to happen.
+    """The virtual clock, the timers and the ready loops.
 
     Attributes:
         now: Seconds since the simulation began.
-        seed: Everything that is drawn comes from it.
-        current: The loop whose callback runs.
-        trace: What has happened.
-        preempted_for: By a loop's name, for how many seconds its thread gets no processor when it comes to such a place
-            next (see `preempt`). Its process must not end meanwhile.
-        on_write: Is told what a loop writes to a connection, at the instant at which it does.
+        seed: The source of all randomness.
+        current: The loop whose callback is running.
+        trace: The record of callbacks and packets.
+        preempted_for: By loop name, the seconds for which the loop is suspended at its next call of `preempt`. The
+            loop's process must not end meanwhile.
+        on_write: Called synchronously with the data that a loop writes to a connection.
     """
 
     def __init__(self, seed: int | str, *, keeps_trace: bool = False) -> None:
-        """Begin at 0."""
+        """Create a world at time 0."""
         self.now = 0.0
         self.seed = seed
         self.current: VirtualLoop | None = None
@@ -69,51 +68,51 @@ class World:
         self._is_preempted = False
 
     def random(self, purpose: str) -> random.Random:
-        """Return the draws for one purpose: what is drawn for another does not change them."""
+        """Return a seeded random generator that is independent of the generators for other purposes."""
         return random.Random(f"{self.seed} {purpose}")
 
-    # ---- what is to happen -----------------------------------------------------------------------
+    # ---- scheduling ------------------------------------------------------------------------------
 
     def later(self, delay: float, action: Callable[[], None]) -> None:
-        """Do something outside of all loops, as the network and the kernels do; it cannot be cancelled."""
+        """Schedule a network or kernel action, which runs outside any loop and cannot be cancelled."""
         self._sequence += 1
         heappush(self._due, (self.now + delay, self._sequence, None, action))
 
     def at(self, when: float, loop: VirtualLoop, handle: asyncio.Handle) -> None:
-        """Have the loop run the handle from then on."""
+        """Queue `handle` on `loop` at the world time `when`."""
         self._sequence += 1
         heappush(self._due, (when, self._sequence, loop, handle))
 
     def make_ready(self, loop: VirtualLoop) -> None:
-        """The loop has something to do now."""
+        """Add a loop to the ready list."""
         self._ready.append(loop)
 
     def make_idle(self, loop: VirtualLoop) -> None:
-        """The loop has nothing to do, or is not to do it."""
+        """Remove an idle or paused loop from the ready list."""
         self._ready.remove(loop)
 
     def timer_cancelled(self) -> None:
-        """A timer that lies in the heap will not be needed."""
+        """Count a cancelled timer, and purge the heap if it holds too many."""
         self._cancelled += 1
         if self._cancelled > CANCELLED_MAX and self._cancelled * 2 > len(self._due):
             self._due[:] = [due for due in self._due if due[2] is None or not due[3]._cancelled]
             heapify(self._due)
             self._cancelled = 0
 
-    # ---- happening -------------------------------------------------------------------------------
+    # ---- running ---------------------------------------------------------------------------------
 
     def stop(self) -> None:
         """Return from `run` after the present callback."""
         self._is_stopped = True
 
     def run(self, limit: float) -> None:
-        """Let things happen until `stop` is called.
+        """Run callbacks and timers until `stop` is called.
 
         Args:
-            limit: When to give up, in seconds since the simulation began.
+            limit: The deadline, in world time.
 
         Raises:
-            Stalled: If it was not called before that.
+            Stalled: If the deadline passes or nothing is left to run.
         """
         self._is_stopped = False
         due, ready, draw, called = self._due, self._ready, self._draw, self.trace.called
@@ -150,30 +149,30 @@ class World:
                 elif due:
                     when = due[0][0]
                     if when > limit:
-                        raise Stalled(f"it goes on after {limit} virtual seconds")
+                        raise Stalled(f"the simulation is still running after {limit} virtual seconds")
                     self.now = when
                 else:
-                    raise Stalled(f"nothing can happen any more, after {self.now} virtual seconds")
+                    raise Stalled(f"deadlock: no callback or timer is left after {self.now} virtual seconds")
         finally:
             self.enter(None)
             sys.set_asyncgen_hooks(*hooks)
 
     def preempt(self) -> None:
-        """Let other threads of the running process run here, as they may between any two steps of real ones.
+        """Let other threads of the current process run in the middle of the current callback.
 
-        Callbacks are what the simulation schedules. Where the order of steps inside of one matters to another
-        thread, this is called between them.
+        The scheduler otherwise switches only between callbacks. Call this method between steps whose order another
+        thread can observe.
         """
         running = self.current
         seconds = 0.0 if running is None else self.preempted_for.pop(running.name, 0.0)
         if running is None or self._is_preempted:
-            return  # who runs inside of another's callback must not run that other's next one
-        # From Python 3.14 on a thread has one current task, whatever loops run in it, and no other can be entered.
+            return  # nested preemption could re-enter the interrupted loop
+        # Since Python 3.14 the current task is per thread, not per loop. Unset it so that other tasks can run.
         task = asyncio.current_task(running) if swap_task is not None else None
         if swap_task is not None and task is not None:
             swap_task(running, None)
         if seconds:
-            self._go_on_without(running, seconds)
+            self._suspend(running, seconds)
         self._is_preempted = True
         for loop in running.process.loops:
             while loop is not running and loop.is_listed and not loop.lead and self._draw() < PREEMPTED:
@@ -184,8 +183,8 @@ class World:
         if swap_task is not None and task is not None:
             swap_task(running, task)
 
-    def _go_on_without(self, running: VirtualLoop, seconds: float) -> None:
-        """Let everything else happen for so long, in the midst of a callback: its thread gets no processor."""
+    def _suspend(self, running: VirtualLoop, seconds: float) -> None:
+        """Suspend the loop `running` in mid-callback, and run everything else for `seconds`."""
         self._is_preempted = True
         running.pause()
         until = self.now + seconds
@@ -210,7 +209,7 @@ class World:
             running.resume()
 
     def _step(self, loop: VirtualLoop) -> None:
-        """Run one callback of a loop inside of another's."""
+        """Run the next callback of `loop`, nested in another loop's callback."""
         handle = loop.queue.popleft()
         if not loop.queue:
             loop.is_listed = False
@@ -225,13 +224,13 @@ class World:
             loop.rest()
 
     def forget(self) -> None:
-        """Drop everything that was still to happen."""
+        """Drop all timers and ready loops."""
         self._due.clear()
         self._ready.clear()
         self.enter(None)
 
     def enter(self, loop: VirtualLoop | None) -> None:
-        """From now on it is this loop whose code runs."""
+        """Make `loop` asyncio's running loop."""
         self.current = loop
         _set_running_loop(loop)
         if loop is not None:

@@ -1,4 +1,4 @@
-"""`ringcast.testing`: what a user writes, and what it says when it is used wrongly."""
+"""`ringcast.testing`: typical use, and the errors for misuse."""
 
 from __future__ import annotations
 
@@ -259,14 +259,14 @@ def test_waiting_for_what_cannot_happen_is_told() -> None:
     async def story() -> None:
         await asyncio.get_running_loop().create_future()
 
-    with pytest.raises(Stalled, match="nothing can happen"):
+    with pytest.raises(Stalled, match="no callback or timer is left"):
         run(story)
 
     async def endless() -> None:
         for _ in range(1000):
             await asyncio.sleep(1)
 
-    with pytest.raises(Stalled, match="goes on"):
+    with pytest.raises(Stalled, match="still running"):
         run(endless, limit=10)
 
 

@@ -1,1 +1,1 @@
-"""What must hold in a simulation, whatever story is told."""
+"""Checkers for the invariants that must hold in every simulation."""

@@ -1,14 +1,13 @@
-"""What must hold whatever happens: checkers, which know nothing of the story that is told.
+"""Invariant checkers that are independent of the test scenario.
 
-Each is an observer of a `Simulation`, or is told by a story what its clients have seen. They note what
-they object to and raise at the end, for an exception in the middle would be the node's to handle. That no two
-activations of a key act at a time is in `epochs`.
+A checker observes a `Simulation`, or receives the results that the story's clients saw. It records violations and
+raises at the end, because a node would catch an exception raised earlier. See `epochs` for single activation.
 
-    OneViewPerNumber    one view for each number of a lineage, everywhere, and none is skipped
-    Outcomes            every call has an outcome, in time
+    OneViewPerNumber    all nodes agree on each numbered view of a lineage, and skip none
+    Outcomes            every call completes in time
     Turns               no turn of an activation is answered twice
-    Told                no told message is handled twice, and none is lost where nothing fails
-    Registers           what registers answer can be explained (`history`)
+    Told                no `tell` is handled twice, or lost without a fault
+    Registers           register histories are linearizable (`history`)
 """
 
 from __future__ import annotations
@@ -28,10 +27,10 @@ T = TypeVar("T")
 
 
 class Checker:
-    """An observer that objects to nothing."""
+    """The base class of checkers: an observer that collects violations."""
 
     def __init__(self) -> None:
-        """Have seen nothing."""
+        """Start without violations."""
         self.objections: list[str] = []
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
@@ -47,29 +46,27 @@ class Checker:
         """See `Observer`."""
 
     def check(self, now: float) -> None:
-        """Raise if there was anything to object to.
-
-        Raises:
-            AssertionError: With the first objections.
-        """
+        """Raise AssertionError with the first ten violations, if there are any."""
         if self.objections:
             more = f"\n… and {len(self.objections) - 10} more" if len(self.objections) > 10 else ""
             raise AssertionError(f"{type(self).__name__}: " + "\n".join(self.objections[:10]) + more)
 
 
 class OneViewPerNumber(Checker):
-    """Equal lineage and number mean equal members, each run of a node installs one view after the other, and the
-    runs of a node id only grow."""
+    """Checks that views with the same lineage and number have the same members.
+
+    Also checks that each node installs views in order without gaps, and that no two processes share an incarnation.
+    """
 
     def __init__(self) -> None:
-        """Have seen no view."""
+        """Start without views."""
         super().__init__()
         self.views: dict[tuple[str, int], tuple[str, tuple[tuple[str, int], ...]]] = {}
         self._latest: dict[tuple[str, int], tuple[str, int, Identity | None]] = {}
         self._runs: dict[Identity, tuple[str, int]] = {}
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
-        """Compare it with what others have under that number."""
+        """Compare a view with the other nodes' views and with this node's previous view."""
         members = tuple(member.identity for member in view.members)
         number = (view.lineage, view.number)
         first, known = self.views.setdefault(number, (machine, members))
@@ -88,17 +85,17 @@ class OneViewPerNumber(Checker):
 
 
 class Outcomes(Checker):
-    """Every call that a story makes ends: by an answer, or by an error of ringcast.
+    """Checks that every call ends in time, with a result or a `RingcastError`.
 
     Attributes:
-        answered: Calls that were answered.
-        failed: Calls that ended by an error, by its class.
-        lost: Calls whose caller's process has ended.
-        latest: How the latest that failed has failed, in words.
+        answered: The number of successful calls.
+        failed: The number of failed calls, by error class.
+        lost: The number of calls whose caller's process has ended.
+        latest: A description of the latest failure.
     """
 
     def __init__(self, world: World, limit: float) -> None:
-        """Allow each call so many virtual seconds, on a clock that is right."""
+        """Allow each call `limit` seconds of world time."""
         super().__init__()
         self._world = world
         self._limit = limit
@@ -117,7 +114,7 @@ class Outcomes(Checker):
             return None
 
     async def or_error(self, what: str, call: Awaitable[T]) -> T:
-        """Await a call; return what it returns, and raise what it raises."""
+        """Await a call, record its outcome, and pass on its result or exception."""
         self._number += 1
         number, begun = self._number, self._world.now
         self._open[number] = (begun, what)
@@ -141,7 +138,7 @@ class Outcomes(Checker):
                 )
 
     def check(self, now: float) -> None:
-        """Object to calls that have not ended, too."""
+        """Report overdue pending calls along with the other violations."""
         for begun, what in self._open.values():
             if now - begun > self._limit:
                 self.objections.append(f"{what}, called at {begun:.6f}, has no outcome at {now:.6f}")
@@ -149,15 +146,15 @@ class Outcomes(Checker):
 
 
 class Turns(Checker):
-    """What counters answer: each activation counts its turns from 1, and no count is answered twice."""
+    """Checks counter actors: each activation counts its turns from 1 and never returns a count twice."""
 
     def __init__(self) -> None:
-        """Have seen no answer."""
+        """Start without counts."""
         super().__init__()
         self.seen: dict[tuple[str, str], set[int]] = {}
 
     def counted(self, key: str, activation: str, count: int) -> None:
-        """An activation of a counter has answered that this was its turn number `count`."""
+        """Record that an activation has returned `count`."""
         counts = self.seen.setdefault((key, activation), set())
         if count in counts or count < 1:
             self.objections.append(f"activation {activation} of {key!r} has answered {count} twice")
@@ -165,27 +162,27 @@ class Turns(Checker):
 
 
 class Told(Checker):
-    """Told messages, by numbers that the story gives them: each is handled once at most.
+    """Checks that each message sent with `tell` is handled at most once. The story numbers the messages.
 
     Attributes:
-        accepted: Those that `tell` has accepted.
-        handled: Those that a handler has seen.
+        accepted: The messages that `tell` has accepted.
+        handled: The messages that have reached a handler.
     """
 
     def __init__(self) -> None:
-        """Have seen no message."""
+        """Start without messages."""
         super().__init__()
         self.accepted: set[int] = set()
         self.handled: set[int] = set()
 
     def was_handled(self, number: int) -> None:
-        """A handler has begun with it."""
+        """Record that a handler has started on a message."""
         if number in self.handled:
             self.objections.append(f"message {number} is handled twice")
         self.handled.add(number)
 
     def none_is_lost(self, dead: int) -> None:
-        """Object if more is missing than nodes have counted as dead letters."""
+        """Record a violation if more messages are missing than `dead`, the number of dead letters."""
         missing = self.accepted - self.handled
         if len(missing) > dead:
             self.objections.append(
@@ -195,26 +192,26 @@ class Told(Checker):
 
 
 class Registers(Checker):
-    """What actors with the methods of `history.register` answer, activation by activation.
+    """Checks that each activation of a register actor (see `history.register`) is linearizable.
 
-    A call that has not failed for certain may have taken effect on any activation of its key.
+    A call with an unknown outcome may have taken effect on any activation of its key.
     """
 
     def __init__(self) -> None:
-        """Have seen no call."""
+        """Start without calls."""
         super().__init__()
         self.answered: dict[tuple[str, str], list[Operation]] = {}
         self.unknown: dict[str, list[Operation]] = {}
 
     def called(self, key: str, activation: str | None, operation: Operation) -> None:
-        """A call has ended; without an activation its outcome is not known."""
+        """Record a finished call; `activation` is None if the outcome is unknown."""
         if activation is not None:
             self.answered.setdefault((key, activation), []).append(operation)
         elif operation.method != "read":
             self.unknown.setdefault(key, []).append(operation)
 
     def check(self, now: float) -> None:
-        """Object to histories that no order of calls explains."""
+        """Report the histories that are not linearizable."""
         for (key, activation), calls in self.answered.items():
             last = max(call.ended for call in calls)
             maybe = [call for call in self.unknown.get(key, ()) if call.begun <= last]

@@ -1,19 +1,15 @@
-"""`Epochs`: what an older activation of a key does never comes after what a newer one does.
+"""`Epochs`: checks that an older activation of a key never acts after a newer one.
 
-Each activation has an epoch, a number that grows from one activation of a key to the next in a lineage. The
-checker looks at three places:
+Each activation has an epoch, which grows from one activation of a key to the next within a lineage. The checks are:
 
-    made      when an actor is made no other node may still act for its key: hold an activation of it and a lease
-    a turn    begins: none of a newer epoch may have begun before
-    written   bytes of an effect leave a process: none of a newer epoch may have left before
+    on activation   no other node holds both an activation of the key and a lease
+    on a turn       no turn of a newer epoch has begun
+    on a write      no effect of a newer epoch has left its process
 
-An effect says whose it is by a mark in its bytes, which is looked for in all that nodes write in clear. What
-a node sends on for another is no effect of its own: a mark counts only where its activation was made.
+An effect carries a `mark` that names its activation. The checker searches all unencrypted writes for marks. A mark
+counts only in the process of its activation, so forwarded messages are ignored.
 
-Not held against a node: what it does for another lineage, and what runs without a lease and has no effect.
-
-References:
-    docs of the protocol: I3, "What is guaranteed".
+Different lineages are not compared, and code may run without a lease if it has no effect.
 """
 
 from __future__ import annotations
@@ -28,29 +24,23 @@ from ..simulation import Simulation
 from .checkers import Checker
 
 Key = tuple[str, str]
-"""The name of a class, as its marks have it, and the actor's key."""
+"""The class name as written in marks, and the actor's key."""
 
 Run = tuple[str, int]
-"""A machine, and which of its processes."""
+"""A process: its machine's name and its `Process.run`."""
 
 _MARK = re.compile(rb"<effect (\S+) (\S+) (\d+)>")
 _BEGINNING = b"<effect "
 
 
 def mark(name: str, key: object, epoch: int) -> str:
-    """Return what an effect carries of the activation whose it is."""
+    """Return the marker that attributes an effect to an activation."""
     return f"<effect {name} {key} {epoch}>"
 
 
 @dataclass(slots=True)
-class Made:
-    """An activation.
-
-    Attributes:
-        run: Where it is.
-        lineage: Under which lineage it was made.
-        since: When.
-    """
+class Activation:
+    """The process, lineage and world time in which an activation was created."""
 
     run: Run
     lineage: str
@@ -67,20 +57,20 @@ class Latest:
 
 
 class Epochs(Checker):
-    """Single activation under leases, and effects in the order of epochs.
+    """Checks single activation under leases, and that effects occur in epoch order.
 
     Attributes:
-        made: Activations that were made.
-        turns: Turns that were looked at.
-        effects: Effects that were seen leaving.
+        made: The number of activations checked.
+        turns: The number of turns checked.
+        effects: The number of effects seen in writes.
     """
 
     def __init__(self, sim: Simulation) -> None:
-        """Watch a simulation, as one of its observers; have seen nothing."""
+        """Start watching the writes of `sim`; the caller adds the checker to `sim.observers`."""
         super().__init__()
         self.made = self.turns = self.effects = 0
         self._sim = sim
-        self._active: dict[tuple[str, Any], dict[Run, Made]] = {}
+        self._active: dict[tuple[str, Any], dict[Run, Activation]] = {}
         self._lineages: dict[tuple[Run, Key, int], str] = {}
         self._turns: dict[tuple[str, Key], Latest] = {}
         self._effects: dict[tuple[str, Key], Latest] = {}
@@ -89,9 +79,9 @@ class Epochs(Checker):
     # ---- activations -----------------------------------------------------------------------------
 
     def activated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """See that nobody else may act for the key."""
+        """Check that no other node may still act for the key."""
         if cell.spawn_state is not None:
-            return  # a spawned actor has its place in its name
+            return  # a spawned actor's name includes its node
         self.made += 1
         name = cell.kind.name.rpartition(":")[2]
         view = self._sim.lineage_of(machine)
@@ -104,21 +94,21 @@ class Epochs(Checker):
                     f"{now:.6f}: {cell.name} is made on {machine}, and {other[0]} has it since {made.since:.6f} and a "
                     f"lease for {left:.3f} s"
                 )
-        places[machine, run] = Made((machine, run), view, now)
+        places[machine, run] = Activation((machine, run), view, now)
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """It is not there any more."""
+        """Forget an activation."""
         self._active.get((cell.kind.name, cell.key), {}).pop((machine, run), None)
 
     def ended(self, now: float, machine: str, run: int) -> None:
-        """Nothing of a process that has ended is there any more."""
+        """Forget all activations of an ended process."""
         for places in self._active.values():
             places.pop((machine, run), None)
 
     # ---- turns and effects -----------------------------------------------------------------------------
 
     def began(self, name: str, key: object, epoch: int) -> None:
-        """A turn of an activation begins, in the process whose code runs."""
+        """Check a turn that begins in the current process."""
         loop = self._sim.world.current
         assert loop is not None, "turns run inside the simulation"
         self.turns += 1
@@ -130,7 +120,7 @@ class Epochs(Checker):
         for found in _MARK.finditer(data):
             name, key, epoch = found.group(1).decode(), found.group(2).decode(), int(found.group(3))
             self.effects += 1
-            # A loop that has blocked is ahead of the others; they come first.
+            # A loop that has blocked is ahead of world time, so its write counts later.
             if loop.lead:
                 self._sim.world.later(loop.lead, lambda: self._left(loop, (name, key), epoch))  # noqa: B023
             else:

@@ -1,11 +1,10 @@
-"""Histories of calls, and whether some order of them explains all answers: linearizability.
+"""A linearizability checker for histories of calls.
 
-Each call took effect at one instant between its beginning and its end, if the object is linearizable. A
-call whose outcome is not known may have taken effect at any time after it began, or never. The search goes
-through the orders that the times allow, and tries none of them twice from the same state.
+In a linearizable history each call takes effect at one instant between its start and its end. A call with an unknown
+outcome may take effect at any time after its start, or never. The search tries the orders that these times allow, and
+skips states that it has visited.
 
-Its time grows exponentially with how many calls overlap, and little with how many there are. So histories
-are to be of few callers, or short.
+The cost is exponential in the number of overlapping calls, so keep histories short or callers few.
 
 References:
     Wing, Gong. "Testing and verifying concurrent objects". 1993.
@@ -23,25 +22,25 @@ UNKNOWN = object()
 """The answer of a call whose outcome is not known."""
 
 Step = Callable[[Any, str, Sequence[Any]], tuple[Hashable, Any]]
-"""Gives what a call makes of a state, and what it answers: ``step(state, method, arguments)``."""
+"""A sequential model: ``step(state, method, arguments)`` returns the new state and the call's result."""
 
 SEARCHED_MAX = 1_000_000
 
 
 class TooLarge(Exception):
-    """A history has too many orders to be looked through."""
+    """A history has too many possible orders to search."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call.
+    """One call in a history.
 
     Attributes:
-        begun: When, in seconds.
-        ended: When; `math.inf` if its outcome is not known.
-        method: What was called.
-        arguments: With what.
-        answer: What came back, or `UNKNOWN`.
+        begun: The start time, in seconds.
+        ended: The end time, or `math.inf` if the outcome is unknown.
+        method: The method's name.
+        arguments: The method's arguments.
+        answer: The result, or `UNKNOWN`.
     """
 
     begun: float
@@ -52,7 +51,7 @@ class Operation:
 
 
 def register(state: Hashable, method: str, arguments: Sequence[Any]) -> tuple[Hashable, Any]:
-    """Return what a register does: ``read()``, ``write(value)`` and ``swap(old, new)``."""
+    """Apply ``read()``, ``write(value)`` or ``swap(old, new)`` to a register; see `Step`."""
     match method:
         case "read":
             return state, state
@@ -65,15 +64,15 @@ def register(state: Hashable, method: str, arguments: Sequence[Any]) -> tuple[Ha
 
 
 def is_linearizable(history: Sequence[Operation], step: Step = register, state: Hashable = None) -> bool:
-    """Return whether one order of the calls explains all answers.
+    """Return whether some sequential order of the calls produces all their results.
 
     Args:
         history: The calls, in any order.
-        step: What each of them does.
-        state: What it was before the first.
+        step: The sequential model.
+        state: The initial state.
 
     Raises:
-        TooLarge: If that cannot be found out in reasonable time.
+        TooLarge: If the search visits more than `SEARCHED_MAX` states.
     """
     calls = sorted(history, key=lambda call: (call.begun, call.ended))
     wanted = sum(1 << number for number, call in enumerate(calls) if call.ended < math.inf)
@@ -88,7 +87,7 @@ def is_linearizable(history: Sequence[Operation], step: Step = register, state: 
         seen.add((done, state))
         if len(seen) > SEARCHED_MAX:
             raise TooLarge(f"{len(calls)} calls overlap too much")
-        # Whoever has ended first of those that are left must come before all that began later.
+        # The remaining call that ends first must precede every call that starts after that end.
         end = math.inf
         for number, call in enumerate(calls):
             if call.begun > end:

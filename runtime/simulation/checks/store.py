@@ -1,9 +1,6 @@
-"""A store that simulated nodes share: it is slow, refuses, leaves outcomes open, and writes down all that it does.
+"""A simulated store that injects delays, errors and unknown outcomes.
 
-What it does is judged by `Rows`, from the store's own history: which claims and writes took effect, in which order.
-
-References:
-    docs of the protocol: "Claims and writes".
+`Rows` checks the order in which the store's claims and writes take effect.
 """
 
 from __future__ import annotations
@@ -24,14 +21,14 @@ __all__ = ["Rows", "SimulatedStore", "Weather"]
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """How a store is.
+    """The fault settings of a simulated store.
 
     Attributes:
-        delay: Seconds that it takes for anything, at most.
-        refuses: How often it refuses: nothing has happened then.
-        unanswered: How often nobody hears what became of a write: half of these have taken effect, a quarter does so
-            within `late` seconds, and the others never do.
-        late: Seconds until a write takes effect that is still on its way; its sender may be dead by then.
+        delay: The longest delay of an operation, in seconds.
+        refuses: The probability that an operation fails without effect.
+        unanswered: The probability that a write's outcome is unknown. Half of such writes have taken effect, a quarter
+            take effect later, and the rest never do.
+        late: The longest delay of a late write, in seconds. The sender may be dead by then.
     """
 
     delay: float = 0.001
@@ -41,16 +38,16 @@ class Weather:
 
 
 class SimulatedStore(MemoryStore):
-    """See `Store`. One for all nodes of a simulation; it outlives them."""
+    """A `Store` with injected faults, which all nodes of a simulation share."""
 
     def __init__(self, world: World, seed: int | str) -> None:
-        """Be empty, and in good weather."""
+        """Create an empty store without faults."""
         super().__init__("simulated")
         self.weather = Weather()
         self.rows = Rows()
         self._world = world
         self._rng = random.Random(f"{seed} store")
-        self._under_way: list[tuple[float, Write]] = []
+        self._in_flight: list[tuple[float, Write]] = []
         self._telling: set[asyncio.Task[None]] = set()
 
     async def claim(self, claim: Claim) -> Claimed | None:
@@ -66,15 +63,15 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         if self._rng.random() >= self.weather.unanswered:
             return await self._write(write)
-        fate = self._rng.random()
-        if fate < 0.5:
+        draw = self._rng.random()
+        if draw < 0.5:
             await self._write(write)
-        elif fate < 0.75:
-            self._under_way.append((self._world.now + self._rng.uniform(0, self.weather.late), write))
-        return Written(Outcome.UNKNOWN, "the story has it unanswered")
+        elif draw < 0.75:
+            self._in_flight.append((self._world.now + self._rng.uniform(0, self.weather.late), write))
+        return Written(Outcome.UNKNOWN, "simulated loss of the store's reply")
 
     def begin(self, write: Write, told: Told[Written], /) -> None:
-        """See `PromptStore`; it ends with the process that has begun it."""
+        """See `PromptStore`; the write is abandoned if the calling process ends."""
         task = asyncio.get_running_loop().create_task(self._tell(write, told), context=contextvars.Context())
         self._telling.add(task)
         task.add_done_callback(self._telling.discard)
@@ -104,35 +101,35 @@ class SimulatedStore(MemoryStore):
         return 0 if found is None else found.ver
 
     async def _reach(self) -> None:
-        """Take the time that the way to the store takes; what was under way arrives meanwhile."""
+        """Wait for a random delay, apply the late writes that are due, and possibly fail."""
         await asyncio.sleep(self._rng.uniform(0, self.weather.delay))
-        arrived = [write for at, write in self._under_way if at <= self._world.now]
-        self._under_way = [(at, write) for at, write in self._under_way if at > self._world.now]
+        arrived = [write for at, write in self._in_flight if at <= self._world.now]
+        self._in_flight = [(at, write) for at, write in self._in_flight if at > self._world.now]
         for write in arrived:
             await self._write(write)
         if self._rng.random() < self.weather.refuses:
-            raise StoreError("the store is away, as the story has it", certainty=NOT_SENT)
+            raise StoreError("simulated store outage", certainty=NOT_SENT)
 
 
 class Rows(Checker):
-    """The history of a store: versions grow by one; only the newest claim's activation writes; no write is there twice.
+    """Checks that versions grow by one, that only the newest claimant writes, and that no write is applied twice.
 
-    An activation's writes have in common all but the last six bytes of their `op_id`.
+    The `op_id`s of one activation differ only in their last six bytes.
     """
 
     def __init__(self) -> None:
-        """Have seen nothing."""
+        """Start with an empty history."""
         super().__init__()
         self.claims = self.writes = 0
         self._versions: dict[str, int] = {}
         self._owners: dict[str, bytes | None] = {}
-        """By row: whose writes have followed the newest claim."""
+        """By row: the activation that has written since the newest claim."""
         self._past: dict[str, set[bytes]] = {}
-        """By row: whose writes came before it."""
+        """By row: the activations that wrote before the newest claim."""
         self._seen: set[tuple[str, bytes]] = set()
 
     def claimed(self, now: float, claim: Claim, ver: int) -> None:
-        """A claim has taken effect."""
+        """Check a claim that has taken effect."""
         self.claims += 1
         self._grows(now, claim.id, ver)
         owner = self._owners.get(claim.id)
@@ -141,7 +138,7 @@ class Rows(Checker):
         self._owners[claim.id] = None
 
     def wrote(self, now: float, write: Write, ver: int) -> None:
-        """A write has taken effect."""
+        """Check a write that has taken effect."""
         self.writes += 1
         self._grows(now, write.id, ver)
         if ver != write.ver + 1:

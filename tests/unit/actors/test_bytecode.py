@@ -1,4 +1,4 @@
-"""Code that travels: which Python made it, and that no other one runs it."""
+"""Pickled code is accepted only by the Python version that compiled it."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ PICKLES = {version: base64.b64decode(text) for version, text in MADE.items()}
 
 
 def _as_released(stamped_pickle: bytes) -> bytes:
-    """Return what a node of 0.1.0 would have sent: it knows of no stamps."""
+    """Return the pickle without its stamp, as a 0.1.0 node sends it."""
     return stamped_pickle[stamped_pickle.index(b"\x85R0") + 3 :]
 
 
@@ -185,7 +185,7 @@ def test_bytes_that_no_python_makes_are_foreign(code: bytes) -> None:
 
 
 def test_a_python_that_the_rules_do_not_fit_takes_no_code_without_a_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bytecode, "_knows_itself", lambda: False)
+    monkeypatch.setattr(bytecode, "_passes_self_test", lambda: False)
     data = _dumped(lambda: 1)
     with pytest.raises(CodecError, match="another version"):
         unstamped(data)
@@ -193,7 +193,7 @@ def test_a_python_that_the_rules_do_not_fit_takes_no_code_without_a_stamp(monkey
 
 
 class _Wrapped:
-    """Is pickled as the pickle of something else, as some libraries do."""
+    """An object whose pickle contains a nested pickle, as in some libraries."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data

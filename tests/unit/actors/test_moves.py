@@ -1,4 +1,4 @@
-"""Which handlers only move values, or compute besides, and so need less around their turns."""
+"""The bytecode analysis that classifies handlers by `Reach`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checkers object: each to what it is there for."""
+"""Each checker detects a violation of its invariant."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same for both: connections of asyncio on the real network, and on the simulated one."""
+"""Real and simulated asyncio connections behave alike."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same for all disks: a folder, a simulated one, and a folder of it; and what a crash leaves of the latter."""
+"""Real and simulated disks behave alike, and a simulated crash loses only unsynced data."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_a_folder_is_locked_by_one_at_a_time(make: Callable[[str], Disk], tmp_pa
     with pytest.raises(BlockingIOError):
         two.lock()
     other.lock()
-    two.unlock()  # it is not its own
+    two.unlock()  # does not hold the lock
     with pytest.raises(BlockingIOError):
         two.lock()
     one.unlock()
@@ -104,7 +104,7 @@ def test_a_crash_leaves_what_was_synced_and_of_the_rest_anything() -> None:
         disk.crash()
         left.add(disk.read("record"))
         assert disk.read("record") in {b"old", *(b"newer"[:end] for end in range(6))}
-        disk.crash()  # what is left stays
+        disk.crash()  # a second crash changes nothing
         left.add(disk.read("other") if "other" in disk.names() else None)
     assert {b"old", b"newer", b"new", None, b"", b"unsynced"} <= left
 

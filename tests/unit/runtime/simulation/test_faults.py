@@ -1,4 +1,4 @@
-"""What a simulated network and simulated machines do when something fails."""
+"""Faults of simulated networks and machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which histories of a register can be explained."""
+"""The linearizability checker, on histories of a register."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same for both: a node's threads as they are, and as they are simulated."""
+"""A node's real and simulated threads behave alike."""
 
 from __future__ import annotations
 

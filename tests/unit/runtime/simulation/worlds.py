@@ -22,7 +22,7 @@ def really(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
 
 def simulated(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Run it in a process of a simulated machine; `bind` and `socket` stand for the simulated ones in this module."""
+    """Run `main` in a simulated process, with this module's sockets replaced by simulated sockets."""
 
     async def story(sim: Simulation) -> T:
         process = sim.machine("here").boot()
@@ -60,7 +60,7 @@ def new_socket() -> socket.socket:
 
 
 class Noting(asyncio.Protocol):
-    """Notes what its transport tells it."""
+    """A protocol that records its callbacks."""
 
     def __init__(self, *, keeps_open: bool = False) -> None:
         self.told: list[str] = []
