@@ -67,7 +67,7 @@ _COMPUTES = {
 }
 """Instructions that can run only methods of their operands, with the number of values that each pops and pushes."""
 
-_LIKE = {"LOAD_FAST_BORROW": "LOAD_FAST", "LOAD_SMALL_INT": "LOAD_CONST"}
+_LIKE = {"LOAD_FAST_BORROW": "LOAD_FAST", "LOAD_SMALL_INT": "LOAD_CONST", "LOAD_COMMON_CONSTANT": "LOAD_CONST"}
 """Instructions of Python 3.14 and later, mapped to their older equivalents."""
 
 _PAIRS = {

@@ -31,6 +31,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 from .actors.placement import Placement
 from .actors.props import Props
 from .actors.ref import require_ref
+from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
 from .discovery.member import Event, Member, View
 from .runtime.flow.dead_letters import DeadLetters
@@ -397,8 +398,8 @@ def simulated(test: Any = None, *, limit: float = LIMIT, **options: Any) -> Any:
         seed = int(variable("RINGCAST_SEED") or 0) if ringcast_seed is None else ringcast_seed
         run(lambda: test(*args, **kwargs), seed, limit=limit, **options)
 
-    signature = inspect.signature(test)
+    declared = signature(test)
     drawn = inspect.Parameter("ringcast_seed", inspect.Parameter.KEYWORD_ONLY)
-    cast(Any, once).__signature__ = signature.replace(parameters=[*signature.parameters.values(), drawn])
+    cast(Any, once).__signature__ = declared.replace(parameters=[*declared.parameters.values(), drawn])
     cast(Any, once).is_ringcast_simulated = True
     return once

@@ -167,15 +167,15 @@ class VirtualLoop(RefusingLoop):
         return asyncio.Future(loop=self)
 
     def create_task(  # type: ignore[override]
-        self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None
+        self, coro: Coroutine[Any, Any, Any], **options: Any
     ) -> asyncio.Task[Any]:
-        """Create a task; a dead loop returns a cancelled future instead."""
+        """Create an `asyncio.Task` with these options; a dead loop returns a cancelled future instead."""
         if self.is_dead:
             coro.close()
             never: asyncio.Future[Any] = asyncio.Future(loop=self)
             never.cancel()
             return cast("asyncio.Task[Any]", never)
-        return asyncio.Task(coro, loop=self, name=name, context=context)
+        return asyncio.Task(coro, loop=self, **options)
 
     def get_task_factory(self) -> None:
         """Return None: task factories are not simulated."""

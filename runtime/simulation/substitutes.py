@@ -10,6 +10,7 @@ test runner.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import secrets
@@ -17,11 +18,11 @@ import socket
 import sys
 import threading
 import time
+import types
 import uuid
 from collections.abc import Callable, Iterable
 from functools import partial
-from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 
@@ -51,11 +52,27 @@ LAZY_MODULES = (archive, authority, membership, sqlite)
 
 UNPATCHED_PREFIXES = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
 
+SIMULATED_MODULES = (time, os, uuid, secrets, socket, random, structlog)
+
+_LAZY_IMPORT: type | None = getattr(types, "LazyImportType", None)
+"""The type of a global that a ``lazy import`` (Python 3.15) has bound and no code has used yet."""
+
+
+def _resolved(value: object) -> object:
+    """Return the target of a lazy import from a simulated module, and any other value unchanged."""
+    if type(value) is _LAZY_IMPORT:
+        # Only the repr, "<lazy_import 'time.monotonic'>", reveals the target without importing it.
+        package = repr(value).split("'")[1].partition(".")[0]
+        if any(package == module.__name__ for module in SIMULATED_MODULES):
+            with contextlib.suppress(ImportError):  # raised again where the program uses the name
+                return cast("Any", value).resolve()
+    return value
+
 
 class ModuleProxy:
     """A proxy for a module that overrides some attributes."""
 
-    def __init__(self, real: ModuleType, names: dict[str, Any]) -> None:
+    def __init__(self, real: types.ModuleType, names: dict[str, Any]) -> None:
         """Stand in for `real`."""
         self.__dict__.update(names)
         self._real = real
@@ -171,7 +188,7 @@ class Substitutes:
         ):
             functions[getattr(random, name)] = getattr(entropy, name)
         table = {id(real): (real, substitute) for real, substitute in functions.items()}
-        for real in (time, os, uuid, secrets, socket, random, structlog):
+        for real in SIMULATED_MODULES:
             names = {name: table[id(value)][1] for name, value in vars(real).items() if id(value) in table}
             table[id(real)] = (real, ModuleProxy(real, names))
         # All machines have loopback addresses.
@@ -192,8 +209,9 @@ class Substitutes:
             self._seen.add(id(module))
             names = vars(module)
             for key, value in list(names.items()):
-                found = table.get(id(value))
-                if found is not None and found[0] is value:
+                real = _resolved(value)
+                found = table.get(id(real))
+                if found is not None and found[0] is real:
                     self._replaced.append((names, key, value))
                     names[key] = found[1]
 

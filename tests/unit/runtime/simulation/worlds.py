@@ -64,7 +64,7 @@ class Noting(asyncio.Protocol):
 
     def __init__(self, *, keeps_open: bool = False) -> None:
         self.told: list[str] = []
-        self.data = bytearray()
+        self.data: bytes | bytearray = bytearray()
         self.transport: asyncio.Transport | None = None
         self.lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         self._keeps_open = keeps_open
