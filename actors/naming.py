@@ -24,7 +24,7 @@ import sys
 import weakref
 from pathlib import Path
 from types import ModuleType
-from typing import Any, cast
+from typing import cast
 
 from ringcast.errors import CodecError
 
@@ -92,10 +92,10 @@ def class_blob(cls: type) -> bytes:
     """
     blob = _blobs.get(cls)
     if blob is None:
-        import cloudpickle  # late: slow to import
+        from .pickler import dumps  # late: cloudpickle is slow to import
 
         try:
-            blob = stamped(cast("bytes", cast("Any", cloudpickle).dumps(cls)))
+            blob = stamped(dumps(cls))
         except Exception as error:
             raise CodecError(
                 f"class {cls.__qualname__} cannot travel by value ({error}); "

@@ -70,9 +70,9 @@ def _unstamped(data: bytes) -> bytes:
 
 @functools.cache
 def _pickler_class() -> Callable[..., pickle.Pickler]:
-    import cloudpickle  # late: slow to import
+    from ...actors.pickler import ByValuePickler  # late: cloudpickle is slow to import
 
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    class Pickler(ByValuePickler):
         def __init__(
             self,
             target: io.BytesIO,
