@@ -7,6 +7,7 @@ if it is possible.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import pwd
 import shutil
@@ -140,17 +141,25 @@ def _wait_until_ready(programs: Path, port: int) -> None:
 
 
 def _program(name: str, package: str, folder: Path, install: bool) -> str:
-    """Return where a server's program is, after installing its package if that is wanted."""
-    if (found := _find(name, folder)) is not None:
+    """Return the path of a server's program. If it is missing and `install` is true, install its package."""
+    with Path(__file__).open() as lock:
+        # Test workers take turns: apt refuses to run twice, and a half-installed package must not be used.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if (found := _find(name, folder)) is not None:
+            return found
+        if not install or os.getuid() or shutil.which("apt-get") is None:
+            raise NoServer(f"{name} is not here: let root do apt-get install {package}")
+        _apt_get("update")
+        errors = _apt_get("install", "-y", "--no-install-recommends", package)
+        if (found := _find(name, folder)) is None:
+            raise NoServer(f"{name} is not here, and apt-get install {package} failed: {errors[-200:]}")
         return found
-    if not install or os.getuid() or shutil.which("apt-get") is None:
-        raise NoServer(f"{name} is not here: let root do apt-get install {package}")
-    command = ["apt-get", "install", "-y", "--no-install-recommends", package]
-    # The package's own service is not wanted.
-    done = subprocess.run(command, capture_output=True, text=True, check=False, env={**os.environ, "RUNLEVEL": "1"})
-    if (found := _find(name, folder)) is None:
-        raise NoServer(f"{name} is not here, and apt-get install {package} failed: {done.stderr[-200:]}")
-    return found
+
+
+def _apt_get(*arguments: str) -> str:
+    """Run apt-get without starting the packages' services, and return its error output."""
+    environment = {**os.environ, "RUNLEVEL": "1", "DEBIAN_FRONTEND": "noninteractive"}
+    return subprocess.run(["apt-get", *arguments], capture_output=True, text=True, check=False, env=environment).stderr
 
 
 def _find(name: str, folder: Path) -> str | None:

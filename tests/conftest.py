@@ -1,8 +1,4 @@
-"""What all tests share.
-
-A data folder of their own, so that no test makes a secret in the user's home; and the machine: tests run in several
-processes (`make test`), and those that are marked `alone`, since they look at the clock, run last and one at a time.
-"""
+"""Set-up shared by all tests: the `slow` and `alone` markers, garbage collection, and a private data folder."""
 
 from __future__ import annotations
 
@@ -11,36 +7,69 @@ import gc
 import os
 from collections.abc import Generator, Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from ringcast.logger import load
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
 
-settings.register_profile("ringcast", deadline=None)  # how long an example takes says how busy the machine is
+# The time that an example takes depends on the machine's load.
+settings.register_profile("ringcast", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ringcast")
 
-_SEVERAL = "PYTEST_XDIST_WORKER" in os.environ
+_IS_WORKER = "PYTEST_XDIST_WORKER" in os.environ
 """Whether this is one of several processes that run tests."""
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a wholly slow file in a quick run: its imports may be heavy, or not installed."""
+    if config.getoption("markexpr") != "not slow" or not collection_path.match("test_*.py"):
+        return None
+    return b"\npytestmark = pytest.mark.slow" in collection_path.read_bytes() or None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide imported modules from the garbage collector. Scanning them would pause a test for tenths of a second."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+        _freeze_live_objects()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _unfreeze_once_per_file() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
+    """Defer the `gc.unfreeze` that ends each simulation, so that the next one need not scan the whole heap."""
+    with mock.patch.object(gc, "unfreeze") as unfreeze:
+        yield
+    if unfreeze.called:
+        _freeze_live_objects()
+
+
+def _freeze_live_objects() -> None:
+    gc.unfreeze()
+    gc.collect()
+    gc.freeze()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put tests that run alone behind all others, so that nobody waits for them."""
-    if _SEVERAL:
+    """Run the tests marked `alone` last, when they block few others."""
+    if _IS_WORKER:
         items.sort(key=_runs_alone)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Share the machine with the tests of the other processes, or have it alone."""
-    if not _SEVERAL:
+    """Hold a lock across workers during each test: exclusive for a test marked `alone`, otherwise shared."""
+    if not _IS_WORKER:
         return (yield)
     with Path(__file__).open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX if _runs_alone(item) else fcntl.LOCK_SH)
-        if _runs_alone(item):
-            gc.collect()  # now, and not while it looks at the clock: by then there is much to look through
         return (yield)
 
 
@@ -65,6 +94,6 @@ def _no_secret_of_another_test(monkeypatch: pytest.MonkeyPatch) -> None:  # pyri
 
 @pytest.fixture(scope="session", autouse=True)
 def _logs_of_a_node() -> None:  # pyright: ignore[reportUnusedFunction]
-    """Else whoever captures logs before the first node leaves structlog's own way: 0.1 s for a traceback."""
+    """Configure logging before any test captures it: structlog's default takes 0.1 s to render a traceback."""
     load()
     set_up_logs()

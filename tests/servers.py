@@ -1,4 +1,7 @@
-"""The servers of tests: installed if need be, and who needs one is skipped where that cannot be, and told why."""
+"""Database servers for tests. A missing server is installed; if that is impossible, its tests are skipped.
+
+``python -m tests.servers`` installs them ahead of time, so that the installation counts against no test's time limit.
+"""
 
 from __future__ import annotations
 
@@ -31,3 +34,17 @@ def _or_skip(server: AbstractContextManager[Server]) -> Iterator[Server]:
         except NoServer as error:
             pytest.skip(str(error))
         yield running
+
+
+def main() -> None:
+    """Install each server if it is missing, and check that it starts."""
+    for name, run in (("PostgreSQL", servers.postgresql_server), ("Redis", servers.redis_server)):
+        try:
+            with run(install=True):
+                print(f"{name} starts")
+        except NoServer as error:
+            print(f"{name}: its tests will be skipped: {error}")
+
+
+if __name__ == "__main__":
+    main()

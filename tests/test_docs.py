@@ -115,6 +115,7 @@ class Session:
         assert codes == [0] * len(codes), "a background command did not end well"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md"])
 def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Path) -> None:
     programs: dict[str, str] = {}
@@ -132,6 +133,7 @@ def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Pa
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
+@pytest.mark.slow
 def test_programs_of_the_page_on_testing_pass(tmp_path: Path) -> None:
     first, last = (block.text for block in blocks(DOCS / "testing.md") if block.language == "python")
     (tmp_path / "test_shop.py").write_text(first)

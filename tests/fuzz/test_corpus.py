@@ -39,6 +39,7 @@ def test_nothing_but_the_decoders_own_errors_comes_out(file: Path) -> None:
     assert peak < MOST + 100 * len(data)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     importlib.util.find_spec("atheris") is None, reason="atheris has wheels for CPython on Linux and x86-64 only"
 )

@@ -12,6 +12,8 @@ import pytest
 
 from benchmarks.steps import STEPS
 
+pytestmark = pytest.mark.slow
+
 
 def bench(*args: str, peers: str = "") -> subprocess.CompletedProcess[str]:
     whole = [sys.executable, "-m", "benchmarks", *args, "--peers", peers]

@@ -12,6 +12,8 @@ from ringcast import Event, MemberJoined, MemberLeft, MemberLost, Node, ViewChan
 from ringcast.discovery.address import split_address
 from tests.integration.shops import LIMIT, Shop
 
+pytestmark = pytest.mark.slow
+
 
 class Watcher:
     """Notes what happens to the membership, from when it was made."""

@@ -17,6 +17,8 @@ from ringcast.security.secret import Secret, new_key
 from tests.integration.company import certify
 from tests.integration.shops import LIMIT, Shop
 
+pytestmark = pytest.mark.slow
+
 NODES = 5
 
 

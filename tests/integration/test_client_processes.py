@@ -23,6 +23,8 @@ from ringcast.security.secret import Secret, new_key
 from tests.integration.open_node import Open
 from tests.unit.runtime.places import eventually
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 LIMIT = 20.0
 

@@ -29,6 +29,8 @@ from ringcast import (
 from tests.integration.cluster_node import Counter
 from tests.unit.runtime.places import eventually
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 RECOVERY = 6.0
 """Seconds within which the keys of a killed node must answer again."""

@@ -36,6 +36,8 @@ from tests.integration.memberships import (
     started,
 )
 
+pytestmark = pytest.mark.slow
+
 
 async def test_alone_it_is_ready_at_once_and_leaves_nothing_running() -> None:
     threads = set(threading.enumerate())

@@ -26,6 +26,8 @@ from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
 from tests.integration.shops import LIMIT, Shop
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW, OTHER = new_key(1000.0), new_key(2000.0), new_key(3000.0)
 DAY = 86400.0
 Program = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

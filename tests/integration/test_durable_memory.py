@@ -7,6 +7,8 @@ import pytest
 from benchmarks.chaos.saves import left_by
 from ringcast.runtime.routing import routes
 
+pytestmark = pytest.mark.slow
+
 
 async def test_an_idle_actor_leaves_little_and_is_back_with_one_claim(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(routes, "IDLE", 0.2)

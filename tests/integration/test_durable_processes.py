@@ -20,6 +20,8 @@ from ringcast import Node
 from tests.integration.durable_worker import ACTORS, Log
 from tests.servers import postgresql_server, redis_server
 
+pytestmark = pytest.mark.slow
+
 PROCESSES = 3
 ROUNDS = 8
 WORKER = Path(__file__).with_name("durable_worker.py")

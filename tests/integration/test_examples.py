@@ -20,6 +20,8 @@ from fastapi import FastAPI
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 

@@ -8,6 +8,8 @@ from benchmarks.chaos.kills import killed
 from benchmarks.chaos.moves import restarted
 from benchmarks.chaos.stops import stopped, stopped_briefly
 
+pytestmark = pytest.mark.slow
+
 PROVEN = 2.0
 """Seconds within which the keys of a killed node answer again: by suspicion alone it would take 2.4."""
 

@@ -10,6 +10,10 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("forking.py")
 LIMIT = 40.0
 

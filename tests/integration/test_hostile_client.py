@@ -6,6 +6,8 @@ import pytest
 
 from benchmarks.hostile_client import KINDS, storm
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.alone
 async def test_a_clients_worst_frames_are_refused_and_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 
+import pytest
+
 from benchmarks.hostile_gossip import Victim, announcements, gossip
 from ringcast.discovery.sources.source import Seeds
+
+pytestmark = pytest.mark.slow
 
 
 async def test_damaged_and_repeated_datagrams_are_refused_also_after_a_restart() -> None:

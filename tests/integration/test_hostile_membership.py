@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from benchmarks.hostile_membership import ASKS_PER_SECOND, Load, StormFigures, storms
+
+pytestmark = pytest.mark.slow
 
 
 async def test_asks_go_on_and_nobody_is_suspected_while_strangers_storm_a_port() -> None:

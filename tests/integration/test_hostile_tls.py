@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from benchmarks.hostile_tls import LIMIT, matrix
+
+pytestmark = pytest.mark.slow
 
 CASES = {
     "no certificate",

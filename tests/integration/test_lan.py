@@ -5,6 +5,8 @@ import pytest
 from benchmarks.lan import measured
 from benchmarks.namespaces import why_not
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.alone
 def test_hosts_with_one_secret_find_each_other_and_strangers_reach_no_decoder() -> None:

@@ -12,6 +12,8 @@ from numpy.typing import NDArray
 
 from ringcast import EXECUTED, Actor, CallError, CodecError, Node, NodeConfig, Seeds, tell
 
+pytestmark = pytest.mark.slow
+
 
 class Store(Actor):
     async def size(self, data: bytes) -> int:

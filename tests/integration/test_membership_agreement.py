@@ -28,6 +28,8 @@ from ringcast.runtime.simulation.disk import VirtualDisk
 from tests.integration.memberships import Recorder, child, free_addresses, started, trust_of
 from tests.unit.runtime.places import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def driver_of(recorder: Recorder) -> Driver:
     driver = recorder.membership._driver

@@ -4,6 +4,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 
 def test_no_message_is_dearer_than_what_is_kept() -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}  # it traces, too

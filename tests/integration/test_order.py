@@ -1,6 +1,10 @@
 """Messages of one sender to one actor are handled in the order sent, whatever their size."""
 
+import pytest
+
 from ringcast import Actor, Node, Seeds, tell
+
+pytestmark = pytest.mark.slow
 
 
 class Scroll(Actor):

@@ -17,6 +17,8 @@ from benchmarks.chaos.strain import evicted, warnings_each
 from benchmarks.namespaces import Host, lan
 from ringcast.discovery.profile import LOCAL
 
+pytestmark = pytest.mark.slow
+
 KEYS = range(60)
 WARNED = 25
 """Seconds within which each node must have missed three datagrams of each peer."""

@@ -13,6 +13,8 @@ from ringcast import HandshakeRefused, Node, Seeds
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_rotation_fails_no_call_and_evicts_nobody() -> None:
     done = await rotation()

@@ -16,6 +16,8 @@ from ringcast import DurableActor, Node, Seeds, StoreError
 from tests.integration.auction import Auction
 from tests.servers import postgresql_server, redis_server
 
+pytestmark = pytest.mark.slow
+
 SERVICE = Path(__file__).with_name("auction.py")
 NOWHERE = "127.0.0.1:1"
 """Nobody listens there: who looks there is of a cluster, and has found nobody yet."""

@@ -20,6 +20,8 @@ from ringcast import TEMPORARY, Labels, Node, NodeConfig, props, using, watching
 from tests.integration.tree_node import Leaf, Parent, Tree
 from tests.unit.runtime.places import eventually
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 RECOVERY = 8.0
 """Seconds within which what was lost is there again."""

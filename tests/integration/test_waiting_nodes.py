@@ -24,6 +24,8 @@ from ringcast.security.secret import Secret, new_key
 from ringcast.security.trust import Trust
 from tests.integration.memberships import free_addresses
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 20.0
 SECRET = Secret((new_key(time.time()),)).render().encode()
 

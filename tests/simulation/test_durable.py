@@ -9,6 +9,8 @@ from tests.simulation.journals import Treasury
 from tests.simulation.planted_stores import PLANTED
 from tests.simulation.stories import durable
 
+pytestmark = pytest.mark.slow
+
 FOUND_BY = {
     "no_version_check": 4,
     "claim_without_fence": 0,

@@ -8,6 +8,7 @@ from tests.simulation.moved_stories import tell
 from tests.simulation.schedules import recover, settled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_whoever_comes_back_with_another_address_is_found(seed: int) -> None:
     try:

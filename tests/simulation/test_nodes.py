@@ -25,6 +25,8 @@ from .planted_nodes import PLANTED, planted
 from .run import tell
 from .stories import STORIES, story_of
 
+pytestmark = pytest.mark.slow
+
 FIRST = int(os.environ.get("SEED", "0"))
 COUNT = int(os.environ.get("SEEDS", "10"))
 STORY = os.environ.get("STORY", "usual")
