@@ -1,84 +1,100 @@
 # Each target does its own set-up: a clone, make, and any Python from 3.11 on are enough.
-# `make PYTHON=/path/to/python` chooses the interpreter; it counts when .venv is made.
+# `make PYTHON=/path/to/python` chooses the interpreter when the virtual environment, VENV, is created.
 
-PYTHON ?= $(shell for python in python3.13 python3.12 python3.11 python3 python; do \
+# The newest version on the path. The system's build comes first: it is optimised, unlike a default build from source.
+CANDIDATES := $(foreach minor,15 14 13 12 11,/usr/bin/python3.$(minor) python3.$(minor)) python3 python
+PYTHON ?= $(shell for python in $(CANDIDATES); do \
   $$python -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$python; break; }; done)
-BIN := .venv/bin
+VENV := .venv
+BIN := $(VENV)/bin
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 $(BIN)/python -m pip install --quiet
 PURE = $(shell $(BIN)/python .ci/pure.py)
-JOBS ?= 3
+# More workers than two cores, because tests spend about half of their time waiting.
+JOBS ?= 4
+PYTEST = $(BIN)/python $(if $(COVER),-m coverage run) -m pytest -n $(JOBS) --dist worksteal
 SEED ?= 0
 SEEDS ?= 200
 STORY ?= usual
 SECONDS ?= 60
 
+# Tests start hundreds of processes. Without cached bytecode, each would compile the package again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := check
-.PHONY: setup demo test test-all check lint coverage format bench peers hostile chaos simulate fuzz wheel
+.PHONY: setup demo test test-all check lint coverage coverage-bounds format bench peers hostile chaos simulate fuzz wheel
 
-setup: .venv/dev
+setup: $(VENV)/dev
 
-demo: .venv/runtime
+demo: $(VENV)/runtime
 	$(BIN)/python examples/census.py $(ARGS)
 
-test: .venv/dev
-	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
+test: $(VENV)/test
+	$(PYTEST) -m "not slow" $(ARGS)
 
-test-all: .venv/dev
-	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal $(ARGS)
+test-all: $(VENV)/dev
+	$(PYTEST) $(ARGS)
 
 check: lint coverage
 
-lint: .venv/dev
+lint: $(VENV)/dev
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/pyright
 	$(BIN)/lint-imports
 
-coverage: .venv/dev
+coverage: $(VENV)/dev
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -n $(JOBS) --dist worksteal $(ARGS)
-	$(BIN)/coverage combine --quiet
-	$(BIN)/coverage report --include='$(PURE)' --fail-under=100
-	$(BIN)/coverage report --omit='$(PURE)' --fail-under=90
+	$(MAKE) test-all COVER=1
+	$(MAKE) coverage-bounds
 
-format: .venv/dev
+# Checks what the runs with COVER=1 have measured since the last `coverage erase`.
+coverage-bounds: $(VENV)/test
+	-$(BIN)/coverage combine --append --quiet
+	$(BIN)/coverage report --skip-covered --include='$(PURE)' --fail-under=100 --show-missing
+	$(BIN)/coverage report --skip-covered --omit='$(PURE)' --fail-under=90
+
+format: $(VENV)/dev
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: .venv/runtime
+bench: $(VENV)/runtime
 	$(BIN)/python -m benchmarks $(ARGS)
 
-peers: .venv/runtime
+peers: $(VENV)/runtime
 	$(BIN)/python -m benchmarks.peers $(ARGS)
 
-hostile: .venv/dev
+hostile: $(VENV)/dev
 	$(BIN)/python -m benchmarks.hostile $(ARGS)
 
-chaos: .venv/dev
+chaos: $(VENV)/dev
 	$(BIN)/python -m benchmarks.chaos $(ARGS)
 
-simulate: .venv/dev
+simulate: $(VENV)/dev
 	RINGCAST_LOG=critical $(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story $(STORY) $(ARGS)
 	$(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --cores
 	SEED=$(SEED) SEEDS=$(SEEDS) $(BIN)/python -m pytest -q tests/simulation/test_seeds.py
 
-fuzz: .venv/dev
+fuzz: $(VENV)/dev
 	$(BIN)/python -m tests.fuzz.run --seconds $(SECONDS) $(ARGS)
 
-wheel: .venv/dev
+wheel: $(VENV)/dev
 	rm -rf build  # what an earlier build left there would get into the wheel
 	$(BIN)/python -m build --wheel --no-isolation
 
 $(BIN)/pip:
 	@test -n "$(PYTHON)" || { echo "No Python 3.11 or newer with its venv module was found on the path." \
 	  "Install one, or name it: make PYTHON=/path/to/python" >&2; exit 1; }
-	"$(PYTHON)" -m venv .venv
+	"$(PYTHON)" -m venv $(VENV)
 
-.venv/runtime: pyproject.toml | $(BIN)/pip
+$(VENV)/runtime: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable .
 	@touch $@
 
-.venv/dev: pyproject.toml | $(BIN)/pip
+$(VENV)/test: pyproject.toml | $(BIN)/pip
+	$(PIP) --editable '.[test]'
+	@touch $(VENV)/runtime $@
+
+$(VENV)/dev: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[dev]'
-	@touch .venv/runtime $@
+	@touch $(VENV)/runtime $(VENV)/test $@
