@@ -187,6 +187,7 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
         await asyncio.gather(behind, *waiting, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.alone
 async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path) -> None:
     count = 150

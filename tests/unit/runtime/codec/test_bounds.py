@@ -133,6 +133,7 @@ WORST = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", WORST)
 def test_what_is_built_is_bounded_by_a_factor(what: str) -> None:
     codec, data = make_codec(), WORST[what]

@@ -341,6 +341,7 @@ async def test_a_told_message_that_cannot_be_saved_fails_its_actor(book: Book, s
     assert await book.add(2) == 2
 
 
+@pytest.mark.slow
 async def test_random_troubles_lose_nothing_and_do_nothing_twice(place: Place, store: TroubledStore) -> None:
     """Whatever happens to writes: who was told that it was done finds it, once; with a key a retry is safe."""
     chance = random.Random(1)

@@ -30,7 +30,7 @@ from tests.unit.runtime.places import eventually, new_cluster
 
 _msgpack = cast("Any", msgpack)
 SECRET = Secret((new_key(1_700_000_000),))
-SHOP = "tests.unit.runtime.test_limited_nodes:Shop"
+SHOP = f"{__name__}:Shop"
 
 
 class Shop(Actor, expose=True):

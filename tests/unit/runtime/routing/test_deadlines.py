@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, CallTimeout, ConfigError, NodeConfig, handler, submit, tell, using
+from ringcast.testing import simulated
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import simulated_place
 
 
 class Slow(Actor):
@@ -90,7 +92,7 @@ class Slow(Actor):
         await task
 
 
-async def answers(place: Place, slow: Slow) -> bool:
+async def answers(slow: Slow) -> bool:
     """Whether an actor still handles messages."""
     async with asyncio.timeout(5):
         await slow.note("answers")
@@ -100,22 +102,24 @@ async def answers(place: Place, slow: Slow) -> bool:
 # ---- limits --------------------------------------------------------------------------------------
 
 
-@pytest.mark.alone
-async def test_a_call_that_runs_too_long(place: Place) -> None:
-    slow = place.node.ref(Slow, "s")
-    assert await answers(place, slow)  # the nodes are connected, which takes its time on a busy machine
-    error = await raised(using(slow, timeout=0.1).wait("gate"))
-    assert isinstance(error, CallTimeout)
-    assert isinstance(error, TimeoutError)
-    assert error.certainty is MAYBE_EXECUTED
-    assert error.place is not None
-    assert "running for 0.1 s" in error.place
-    assert place.owner.id in error.place
-    assert error.place in str(error)
-    assert (error.method, error.node) == ("wait", place.owner.id)
-    gates.let_go("gate")  # it was not cancelled: it is not cancellable
-    assert await answers(place, slow)
-    assert gates.seen == ["gate"]
+@pytest.mark.parametrize("where", [LOCAL, REMOTE])
+@simulated
+async def test_a_call_that_runs_too_long(where: str) -> None:
+    async with simulated_place(where) as (caller, owner):
+        slow = caller.ref(Slow, "s")
+        assert await answers(slow)
+        error = await raised(using(slow, timeout=0.1).wait("gate"))
+        assert isinstance(error, CallTimeout)
+        assert isinstance(error, TimeoutError)
+        assert error.certainty is MAYBE_EXECUTED
+        assert error.place is not None
+        assert "running for 0.1 s" in error.place
+        assert owner.id in error.place
+        assert error.place in str(error)
+        assert (error.method, error.node) == ("wait", owner.id)
+        gates.let_go("gate")  # it was not cancelled: it is not cancellable
+        assert await answers(slow)
+        assert gates.seen == ["gate"]
 
 
 async def test_a_limit_may_be_infinite_and_has_to_be_one(place: Place) -> None:
@@ -123,7 +127,7 @@ async def test_a_limit_may_be_infinite_and_has_to_be_one(place: Place) -> None:
     patient = using(slow, timeout=math.inf)
     await patient.note("asked")
     await tell(patient.note, "told")
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert gates.seen == ["asked", "told"]
     for limit in (0, -1, math.nan, True, "3", timedelta(seconds=3)):
         with pytest.raises(ConfigError, match="positive number of seconds"):
@@ -151,7 +155,7 @@ async def test_a_call_that_waits_too_long_is_not_executed(place: Place) -> None:
     assert place.owner.id in error.place
     gates.let_go("first")
     await first
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert "queued" not in gates.seen
 
 
@@ -164,7 +168,7 @@ async def test_a_call_that_waits_for_readers_too_long_is_not_executed(place: Pla
     assert error.certainty is NOT_SENT
     gates.let_go("reader")
     await reading
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert "queued" not in gates.seen
 
 
@@ -196,7 +200,7 @@ async def test_a_handlers_limit_bounds_its_run_and_is_the_default(place: Place) 
     error = await raised(slow.limited("gate"))
     assert isinstance(error, CallTimeout)
     await gates.entered("gate cancelled")
-    assert await answers(place, slow)
+    assert await answers(slow)
 
 
 async def test_a_handlers_limit_bounds_its_run_whatever_the_caller_says(place: Place) -> None:
@@ -205,7 +209,7 @@ async def test_a_handlers_limit_bounds_its_run_whatever_the_caller_says(place: P
     assert isinstance(error, CallTimeout)
     assert "0.15" in str(error)
     assert gates.has_entered("gate cancelled")
-    assert await answers(place, slow)
+    assert await answers(slow)
 
 
 async def test_a_handlers_limit_replaces_a_shorter_default() -> None:
@@ -239,7 +243,7 @@ async def test_a_told_message_expires_under_using(place: Place) -> None:
     await tell(using(slow, timeout=0.05).note, "told")
     await raised(using(slow, timeout=0.15).note("asked"))
     gates.let_go("gate")
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert gates.seen == ["gate"]
     assert place.owner.dead_letters.total == 1
     letter = next(iter(place.owner.dead_letters))
@@ -256,10 +260,10 @@ async def test_nested_calls_inherit_what_is_left(place: Place) -> None:
     for relay in (using(one, timeout=0.15).relay, using(one, timeout=0.15).relay_own_limit):
         begun = time.monotonic()
         assert isinstance(await raised(relay(other, "gate")), CallTimeout)
-        assert await answers(place, one)
+        assert await answers(one)
         assert time.monotonic() - begun < 1.5
         gates.let_go("gate")
-        assert await answers(place, other)
+        assert await answers(other)
         gates.clear()
 
 
@@ -276,11 +280,11 @@ async def test_a_detached_call_does_not(place: Place) -> None:
 @pytest.mark.parametrize("how", ["relay_told", "relay_submitted"])
 async def test_tell_and_submit_start_with_fresh_limits(place: Place, how: str) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
-    assert await answers(place, one)
+    assert await answers(one)
     assert isinstance(await raised(getattr(using(one, timeout=0.1), how)(other, "gate")), CallTimeout)
     await gates.entered("gate")
     gates.let_go("gate", "relay goes on")
-    assert await answers(place, one)
+    assert await answers(one)
     await eventually(lambda: "gate" in gates.seen)
     submitted: list[asyncio.Task[Any]] = [task for task in gates.seen if isinstance(task, asyncio.Task)]
     for task in submitted:
@@ -289,12 +293,12 @@ async def test_tell_and_submit_start_with_fresh_limits(place: Place, how: str) -
 
 async def test_a_turn_whose_time_is_over_asks_nobody(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
-    assert await answers(place, one)  # a connection that is still to be made would lengthen the limit there
+    assert await answers(one)  # a connection that is still to be made would lengthen the limit there
     assert isinstance(await raised(using(one, timeout=0.05).late(other)), CallTimeout)
     await asyncio.sleep(0.05)  # the owner's clock began when the message came
     gates.let_go("late")
-    assert await answers(place, one)
-    assert await answers(place, other)
+    assert await answers(one)
+    assert await answers(other)
     assert "late" not in gates.seen
 
 
@@ -312,7 +316,7 @@ async def test_cancelling_removes_a_queued_call(place: Place) -> None:
     await place.node.ref(Slow, "other").note("other")  # the cancel has arrived before this answer
     gates.let_go("first")
     await first
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert "queued" not in gates.seen
 
 
@@ -327,7 +331,7 @@ async def test_cancelling_removes_a_call_that_waits_for_readers(place: Place) ->
     await place.node.ref(Slow, "other").note("other")
     gates.let_go("reader")
     await reading
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert "queued" not in gates.seen
 
 
@@ -338,7 +342,7 @@ async def test_a_running_handler_goes_on(place: Place) -> None:
     task.cancel()
     await raised(task)
     gates.let_go("gate")
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert gates.seen == ["gate"]
 
 
@@ -351,7 +355,7 @@ async def test_a_cancellable_handler_is_cancelled(place: Place, method: str) -> 
         task.cancel()
         await raised(task)
         await gates.entered("gate cancelled")
-        assert await answers(place, slow)
+        assert await answers(slow)
         gates.clear()
 
 
@@ -365,7 +369,7 @@ async def test_asyncio_timeout_cancels(place: Place) -> None:
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(slow.cancellable("again"), 0.1)
     await gates.entered("again cancelled")
-    assert await answers(place, slow)
+    assert await answers(slow)
 
 
 @pytest.mark.parametrize("method", ["stubborn", "sore"])
@@ -378,7 +382,7 @@ async def test_a_handler_that_makes_nothing_of_its_cancellation_does_no_harm(pla
         task.cancel()
         await raised(task)
         assert not isinstance(await raised(behind), asyncio.CancelledError)
-        assert await answers(place, slow)
+        assert await answers(slow)
         gates.clear()
 
 
@@ -391,7 +395,7 @@ async def test_cancelling_a_reader_and_the_writer_in_one_step(place: Place) -> N
         for task in tasks if order else reversed(tasks):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        assert await answers(place, slow)
+        assert await answers(slow)
         gates.clear()
 
 
@@ -400,7 +404,7 @@ async def test_a_call_that_was_cancelled_before_it_began_is_not_sent(place: Plac
     never = asyncio.create_task(slow.note("never begun"))
     never.cancel()
     await raised(never)
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert gates.seen == []
 
 
@@ -414,7 +418,7 @@ async def test_a_cancel_that_overtakes_its_call_still_wins(there: Place) -> None
     link.send_cancel(message, number, "s", False)
     task = submit(slow.note, "overtaken")
     await raised(asyncio.wait_for(task, 0.2))
-    assert await answers(there, slow)
+    assert await answers(slow)
     assert gates.seen == ["there"]
 
 
@@ -425,7 +429,7 @@ async def test_a_cancelled_call_leaves_nothing_behind(place: Place) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert await answers(place, slow)
+    assert await answers(slow)
     assert place.node.stats()["calls_pending"] == 0
 
 

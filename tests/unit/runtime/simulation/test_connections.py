@@ -56,6 +56,7 @@ def test_one_direction_may_end_before_the_other(run: Run[None]) -> None:
     run(main)
 
 
+@pytest.mark.slow
 @both
 def test_a_writer_waits_for_a_reader_that_reads_nothing(run: Run[None]) -> None:
     async def main() -> None:

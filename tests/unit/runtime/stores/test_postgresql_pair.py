@@ -13,6 +13,8 @@ from benchmarks.servers import NoServer
 from ringcast.errors import StoreError
 from ringcast.runtime.stores import Claim, Store, Write, commit, store_at
 
+pytestmark = pytest.mark.slow
+
 ACTORS, BEFORE, AFTER = 40, 200, 5
 """Number of actors, total saves before the primary fails, and saves per actor afterwards."""
 

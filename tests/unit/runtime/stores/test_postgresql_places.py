@@ -208,6 +208,7 @@ async def test_a_setting_that_loses_what_is_acknowledged_is_said_at_the_start(
     assert [name in log["event"] for log in logs] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "level"), [("session", "read committed"), ("transaction", "serializable")])
 async def test_through_pgbouncer(postgresql: Server, mode: str, level: str) -> None:
     """The nodes need more connections than the pooler has."""

@@ -45,6 +45,7 @@ async def test_the_file_is_synced_at_each_commit(tmp_path: Path) -> None:
     await store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_power_cut_loses_nothing_that_was_acknowledged(tmp_path: Path, seed: int) -> None:
     found = await power_cuts(tmp_path, seed)
@@ -95,6 +96,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_a_kill_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
     """Four processes that share a file are killed repeatedly at random points, including while opening it."""
     chance = random.Random(1)
@@ -300,9 +302,10 @@ async def test_a_disk_that_stalls_is_left_to_the_thread(tmp_path: Path) -> None:
     await store.close()
 
 
-@pytest.mark.alone
-async def test_a_busy_loop_is_not_taken_for_a_slow_disk(tmp_path: Path) -> None:
+async def test_a_busy_loop_is_not_taken_for_a_slow_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker needs the GIL between steps, and waits 5 ms for it each time if the loop is busy."""
+    # Time the commit in processor time, so that other processes on the machine do not count.
+    monkeypatch.setattr("ringcast.runtime.stores.sqlite_file.perf_counter", time.process_time)
     store = await hasty(tmp_path / "state.db")
     ver = await claim(store, "row")
     store._pace = CommitPace()

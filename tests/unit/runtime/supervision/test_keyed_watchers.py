@@ -69,6 +69,7 @@ async def notices(c: Cluster, *expected: str) -> None:
     assert sorted(reason for _, reason in NOTICES) == sorted(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @pytest.mark.parametrize("other", [3, 4])
 @simulated
@@ -86,6 +87,7 @@ async def test_watcher_and_watched_are_lost_at_once_and_the_watched_goes_on(on: 
         await notices(c, *["stopped"] * len(hunters))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @simulated
 async def test_watcher_and_watched_are_lost_at_once_and_the_watched_has_ended(on: int) -> None:
@@ -126,6 +128,7 @@ async def test_who_watches_whenever_it_starts_is_told_once(on: int) -> None:
         assert len(NOTICES) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.01, 0.3, 0.7, 2.0])
 @simulated
 async def test_two_nodes_are_lost_one_after_the_other_while_watches_are_handed_on(seconds: float) -> None:

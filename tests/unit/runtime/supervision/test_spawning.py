@@ -36,7 +36,9 @@ from ringcast import (
     using,
     watching,
 )
+from ringcast.testing import simulated
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, new_cluster, raised
+from tests.unit.runtime.simulated_places import simulated_place
 
 QUICK = OneForOne(backoff=Backoff(first=0.01, limit=0.02, jitter=0))
 
@@ -299,15 +301,13 @@ async def test_an_asked_failure_is_none_unless_it_is_fatal(quick: Place) -> None
     assert gates.seen == ["start w", "stop w: failed", "start w"]
 
 
-@pytest.mark.alone
+@simulated
 async def test_backoff_grows_between_failures() -> None:
     slow = OneForOne(backoff=Backoff(first=0.05, factor=3.0, limit=1.0, jitter=0))
     loop = asyncio.get_running_loop()
     waits: list[float] = []
-    async with a_place(LOCAL, root=slow) as here:
-        first, worker = [await here.node.spawn(props(Worker, name)) for name in "fw"]
-        await tell(first.fail)  # what is loaded to log a failure is not to be timed
-        await first.get()
+    async with simulated_place(LOCAL, root=slow) as (node, _):
+        worker = await node.spawn(props(Worker, "w"))
         for _ in range(2):
             begun = loop.time()
             await tell(worker.fail)

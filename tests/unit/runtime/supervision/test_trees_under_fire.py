@@ -14,6 +14,8 @@ from ringcast.actors.placement import Near
 from ringcast.runtime.supervision.spawn_state import require_spawn_state
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
+pytestmark = pytest.mark.slow
+
 
 class Anchor(Actor):
     async def ping(self) -> None:

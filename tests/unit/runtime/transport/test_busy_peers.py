@@ -31,6 +31,7 @@ def vanish(peer: Rogue) -> None:
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HL", 1, ctypes.addressof(drop_all)))
 
 
+@pytest.mark.slow
 async def test_a_peer_that_reads_nothing_for_a_while_gets_its_answers_then(here: Place) -> None:
     async with rogue(here.node) as peer:
         peer.define()
