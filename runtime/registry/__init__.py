@@ -1,1 +1,1 @@
-"""The replicated register of spawned actors: where each runs, and where it goes on."""
+"""The replicated registry of spawned actors: where each one runs, and how to restart it on another node."""

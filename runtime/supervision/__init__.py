@@ -1,1 +1,1 @@
-"""The life of spawned actors: who starts them, restarts them, and hears of their end."""
+"""Spawning, supervising and watching actors."""

@@ -1,7 +1,6 @@
-"""Orders: what the supervisor of a spawned actor has done with it, at the actor's own node.
+"""Executes a supervisor's requests on the node of the child.
 
-The supervisor may be on another node; then these are verbs of the system. Each may come twice, for
-an order that was not answered is repeated.
+A supervisor on another node sends them through `NodeCalls`. It repeats unanswered requests, so each may arrive twice.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ if TYPE_CHECKING:
 
 
 class ChildSide:
-    """Starts, holds and ends the spawned actors of one node."""
+    """Starts, halts and ends the spawned actors of one node."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle, patience: float) -> None:
-        """Take orders; a turn that runs for longer than `patience` seconds when its actor is to stop is cancelled."""
+        """Install the request handlers. A stopping actor's turns are cancelled after `patience` seconds."""
         self._host = host
         self._lifecycle = lifecycle
         self._patience = patience
@@ -40,13 +39,13 @@ class ChildSide:
     ) -> bool | None:
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.spawn_state is not None:
-            self._lifecycle.supervisors.adopt(cell)  # who gives orders has it as its child
+            self._lifecycle.supervisors.adopt(cell)  # the request shows that the actor has a supervisor again
         return self.revive(name, key, delay, cause, restarts, is_failing) or None
 
     def revive(
         self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
     ) -> bool:
-        """Start an actor whose cell was kept; False if it has gone, or goes on elsewhere. See `directives.Start`."""
+        """Start an actor in its existing cell; return False if it has ended or is moving. See `directives.Start`."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.spawn_state is None or cell.is_going:
             return False
@@ -66,20 +65,20 @@ class ChildSide:
             )
         spawn_state.is_failing = is_failing
         if cell.actor is not None and cell.retiring is None and not spawn_state.is_down:
-            self._lifecycle.supervisors.started(cell)  # the register has started it already
+            self._lifecycle.supervisors.started(cell)  # the registry has already started the actor
             return True
         cell.revive_at(monotonic() + delay)
         return True
 
     async def _on_halt(self, name: str, key: Any) -> bool | None:
-        """End an activation and keep its cell; None if it has gone, maybe to go on elsewhere."""
+        """End an activation but keep its cell. Return None if the actor has ended or moved."""
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
         if cell is None:
             return None
         spawn_state = require_spawn_state(cell)
         if spawn_state.is_down and cell.actor is None:
-            cell.not_before = math.inf  # its restart does not come
+            cell.not_before = math.inf  # cancel the scheduled restart
         else:
             cell.retire("restarting")
             self._be_patient_with(cell)
@@ -88,10 +87,10 @@ class ChildSide:
         return cells.get(key) is cell or None
 
     async def _on_take_over(self, name: str, key: Any) -> str | None:
-        """Say how an actor is, in the words of reports, to a supervisor that begins; None if it is not here.
+        """Return an actor's state, as a report event, to a starting supervisor; None if the actor is not here.
 
-        What its last supervisor had ordered is carried out by then, or void: from now on it is down until this
-        one has it started, or up until something is reported.
+        The previous supervisor's requests are completed or cancelled first. The actor then stays down until the new
+        supervisor starts it, or stays up until its next report.
         """
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
@@ -112,14 +111,14 @@ class ChildSide:
         return True
 
     def end(self, name: str, key: Any) -> None:
-        """Let an actor go that is down and is not started again."""
+        """Remove an actor that is down and is not going to restart."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.spawn_state is not None:
             cell.spawn_state.is_over = True
             cell.retire("ended" if require_spawn_state(cell).why == "ended" else "failed")
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
-        """End an actor for good, and return when it has ended; a keyed one is deactivated. None if it is not here."""
+        """Stop an actor permanently, or deactivate a keyed actor, and wait. Return None if it is not here."""
         kind = self._host.kinds.named(name)
         cell = kind.cells.get(key)
         if cell is None:
@@ -133,10 +132,10 @@ class ChildSide:
         goes_on = (
             cell.spawn_state is not None and cell.spawn_state.outlives_its_node and cell.retiring in ("leaving", FENCED)
         )
-        return None if goes_on and reason != "leaving" else True  # then it is to be stopped where it is now
+        return None if goes_on and reason != "leaving" else True  # None: the caller retries on the new host
 
     def _be_patient_with(self, cell: Cell) -> None:
-        """Cancel the running turn of an actor that is to stop, unless it ends in time."""
+        """Cancel the running turns of a stopping actor unless they finish in time."""
         epoch = cell.epoch
 
         def give_up() -> None:
@@ -154,7 +153,7 @@ class ChildSide:
 
 
 def supervisor_of(cell: Cell) -> str | None:
-    """Return the name of who supervises an actor; None for a keyed one, which has nobody."""
+    """Return the name of an actor's supervisor; None for a keyed actor, which has no supervisor."""
     spawn_state = spawn_state_of(cell)
     if spawn_state is None:
         return None

@@ -1,30 +1,27 @@
-"""A family: the children of one supervisor, and what is decided about them.
+"""The supervision rules for the children of one supervisor. No I/O and no clock.
 
-The pure core of supervision. It is told what happened to a child, and when, and returns what is to
-be done; it starts and stops nothing itself, and reads no clock. The rules are those of Erlang's
-``supervisor``:
+`Children` takes timestamped events and returns directives. The rules follow Erlang's ``supervisor``:
 
-* Children are started in order, each once the one before it is up, and stopped in reverse order,
-  one at a time. With `OneForAll` and `RestForOne`, all that have to stop have stopped before any
-  is started.
-* PERMANENT children are always started again, TRANSIENT ones after a failure, TEMPORARY ones never,
-  not even when a sibling takes them along.
-* What happens to a child that is about to be stopped anyway is no failure of its own.
-* More than ``max_restarts`` in ``within`` seconds, of all children together, and the supervisor
-  itself fails.
+* Children start in order, each once the previous one is up. They stop in reverse order, one at a time. With `OneForAll`
+  and `RestForOne`, all affected children stop before any of them restarts.
+* PERMANENT children always restart, and TRANSIENT children restart after a failure. TEMPORARY children never restart,
+  even if they were stopped because of a sibling.
+* The failure of a child that is about to be stopped does not count.
+* The supervisor fails after more than ``max_restarts`` restarts in ``within`` seconds, counted over all children.
 
-Where it differs: a restart waits for the backoff of the child that failed; a first start that fails
-is a failure like others; a child that has ended for good is forgotten, so no sibling brings it back;
-and the cluster's root counts for each child apart, restarts each by itself, and never fails.
+Differences from Erlang:
 
-A supervisor that begins may find children that another activation of it has left, in any state: it was
-lost with its node while it restarted them. Until `declare` such a family only listens. Then it decides about
-those that have failed or ended, as if they did so at that moment, and starts whoever else is down in its
-turn. So it does not matter how far the last activation had come.
+* A restart waits for the backoff of the failed child.
+* A failed first start counts like any other failure.
+* A child that has ended permanently is forgotten, so a sibling's failure does not bring it back.
+* The cluster's root counts and restarts each child separately, and never fails.
 
-Invariants: at most one `Stop` is unanswered; while one is, no `Start` is returned, except by
-`OneForOne` for the child that has failed; and no child is started that has not gone down since its
-last start.
+A supervisor can be lost in the middle of a restart, so its next activation may find the children in any state. Until
+`declare`, `Children` only records events. It then treats the failures and ends as if they had just happened, and
+starts the other stopped children in order. The result does not depend on how far the previous activation got.
+
+Invariants: at most one `Stop` is pending. While one is, no `Start` is returned, except by `OneForOne` for the failed
+child. A child is started only if it has gone down since its last start.
 
 References:
     Erlang/OTP. "Supervisor Behaviour", and the reference manual of ``supervisor``.
@@ -44,30 +41,30 @@ from .intensity import Intensity
 
 
 class Phase(enum.Enum):
-    """Where a child is between two starts."""
+    """The state of a child, as its supervisor sees it."""
 
     DOWN = "down"
     """Not running; to be started when its turn comes."""
     STARTING = "starting"
     UP = "up"
     AWAY = "away"
-    """Lost with its node, or without a node that fits: the register starts it, and it comes up by itself."""
+    """Lost with its node, or waiting for a suitable node. The registry starts the child, not the supervisor."""
 
 
 @dataclass(slots=True, eq=False)
 class Child:
-    """What a family knows of one child.
+    """A supervisor's record of one child.
 
     Attributes:
-        restart: Whether it is started again.
-        phase: Where it is.
-        is_declared: Whether it stands in its supervisor's ``children()``.
-        is_kept: Whether it is from before the supervisor's present activation.
-        failures: Restarts in a row that were its own; none any more once it has been up for ``within``.
-        since: When it came up last; monotonic seconds.
-        intensity: Its own window, under the root.
-        is_failing: Whether the root has given up counting, and retries at the backoff's limit.
-        is_named: Whether its supervisor has named it; others do not outlive the supervisor's activation.
+        restart: The restart policy.
+        phase: The current state.
+        is_declared: Whether the supervisor's ``children()`` lists the child.
+        is_kept: Whether the child predates the supervisor's current activation.
+        failures: Consecutive restarts that the child caused; reset once it has been up for ``within`` seconds.
+        since: The time of its last start, in monotonic seconds.
+        intensity: The child's own restart window, used only by the root.
+        is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
+        is_named: Whether the child has a name. An unnamed child ends with the supervisor's activation.
     """
 
     restart: Restart
@@ -110,13 +107,13 @@ class Children:
     def __init__(
         self, strategy: Strategy, rng: random.Random, *, is_root: bool = False, declares: bool = False
     ) -> None:
-        """Begin without children.
+        """Start with no children.
 
         Args:
-            strategy: Who restarts with whom, the intensity and the backoff.
-            rng: Draws the jitter.
+            strategy: The restart strategy, with its intensity and backoff.
+            rng: The source of backoff jitter.
             is_root: Whether this is the cluster's root, which counts per child and never fails.
-            declares: Whether `declare` follows each beginning; nothing is decided before.
+            declares: Whether decisions wait for `declare` after each start of the supervisor.
         """
         self._strategy = strategy
         self._backoff = strategy.backoff
@@ -137,7 +134,7 @@ class Children:
         return len(self._children)
 
     def __contains__(self, child: object) -> bool:
-        """Whether a child belongs to this family."""
+        """Return whether `child` is one of these children."""
         return child in self._children
 
     def __iter__(self) -> Iterator[Hashable]:
@@ -146,33 +143,31 @@ class Children:
 
     @property
     def is_closing(self) -> bool:
-        """Whether it takes no more children: its supervisor is about to go, or has gone."""
+        """Whether new children are refused because the supervisor is stopping or has stopped."""
         return self._is_closing
 
     @property
     def is_listening(self) -> bool:
-        """Whether it only takes note of what it hears, because `declare` is to follow."""
+        """Whether events are only recorded, because `declare` has not been called yet."""
         return self._is_listening
 
     @property
     def stopping(self) -> Hashable | None:
-        """The child whose `Stop` is not answered yet."""
+        """The child with a pending `Stop`, if any."""
         return self._stopping
 
     # ---- who belongs to it ---------------------------------------------------------------------
 
     def declare(self, children: Iterable[tuple[Hashable, Restart]], now: float) -> list[Directive]:
-        """Take the children of a supervisor that begins, to be started one after the other.
+        """Set the declared children of a starting supervisor, and start them one at a time.
 
-        After `reopen` those that are kept come back: in the order that is declared now, then those
-        that were added at run time. What is no longer declared ends. Children that the supervisor
-        has started itself meanwhile come first. `Ready` says when all had their turn.
-
-        What was heard of them since is decided about now, in their order.
+        The order is: children that this activation has already spawned, the declared children, then children that an
+        earlier activation added at run time. Kept children that are no longer declared end. Events recorded since
+        `reopen` are handled now, in the same order. `Ready` follows once every start has been attempted.
 
         Args:
-            children: Who is declared, and whether each is started again.
-            now: The time.
+            children: The id and restart policy of each declared child.
+            now: Monotonic seconds.
         """
         kept = self._children
         declared: dict[Hashable, Child] = {}
@@ -195,17 +190,17 @@ class Children:
         return [*directives, *self._advance()]
 
     def add(self, child: Hashable, restart: Restart, *, is_up: bool = False, is_named: bool = True) -> None:
-        """Take a child that is being started, or is up already; nothing if it belongs here already."""
+        """Add a child that is starting or up. Do nothing if the child is already known."""
         assert not self._is_closing, "a supervisor that goes takes no more children"
         if child not in self._children:
             self._children[child] = Child(restart, Phase.UP if is_up else Phase.STARTING, is_named=is_named)
 
     def is_started(self, child: Hashable) -> bool:
-        """Whether a child is up, or about to be, as far as is known here."""
+        """Return whether a child was last known to be up or starting."""
         return child in self._children and self._children[child].phase in (Phase.UP, Phase.STARTING)
 
     def is_named(self, child: Hashable) -> bool:
-        """Whether a child outlives this activation of its supervisor, if that goes on elsewhere."""
+        """Return whether a child is named, and so keeps running when its supervisor moves to another node."""
         return child in self._children and self._children[child].is_named
 
     # ---- what happens to them ------------------------------------------------------------------
@@ -224,9 +219,9 @@ class Children:
         return self._advance()
 
     def moved(self, child: Hashable) -> list[Directive]:
-        """Note that a child was lost with its node and is started again elsewhere: no failure of its own.
+        """Record that a child was lost with its node and restarts elsewhere. This does not count as a failure.
 
-        Its siblings do not wait for it, neither to be started nor to be stopped.
+        Its siblings start and stop without waiting for it.
         """
         known = self._children.get(child)
         if known is None:
@@ -240,15 +235,15 @@ class Children:
         return self._advance()
 
     def failed(self, child: Hashable, now: float) -> list[Directive]:
-        """Decide about a child that has failed, or could not be started; it is down."""
+        """Handle a child that is down because it failed or could not start."""
         return self._down(child, now, has_failed=True)
 
     def ended(self, child: Hashable, now: float) -> list[Directive]:
-        """Decide about a child that has ended itself, normally; it is down."""
+        """Handle a child that is down because it ended normally."""
         return self._down(child, now, has_failed=False)
 
     def halted(self, child: Hashable) -> list[Directive]:
-        """Note that a `Stop` that is not final has been carried out, or that a child was found down."""
+        """Record that a non-final `Stop` has completed, or that a child was found to be down."""
         if self._is_listening and child in self._children:
             self._children[child].phase = Phase.DOWN
             return []
@@ -259,7 +254,7 @@ class Children:
         return self._advance()
 
     def gone(self, child: Hashable) -> list[Directive]:
-        """Forget a child that has ended for good: somebody stopped it, or its node was lost."""
+        """Remove a child that has ended permanently, because it was stopped or its node was lost."""
         if self._children.pop(child, None) is None:
             return []
         self._fallen.pop(child, None)
@@ -274,12 +269,12 @@ class Children:
     # ---- beginning and end of the supervisor itself ----------------------------------------------
 
     def close(self, *, is_final: bool) -> list[Directive]:
-        """Stop all children, because the supervisor goes; `Closed` says when that is done.
+        """Stop all children because the supervisor is stopping. `Closed` follows when they have stopped.
 
         Args:
-            is_final: Whether they end for good. Otherwise they are kept for `reopen`, except TEMPORARY ones.
+            is_final: Whether they end permanently. Otherwise all but TEMPORARY children are kept for `reopen`.
         """
-        for child in self._fallen:  # heard of while it listened
+        for child in self._fallen:  # went down before `declare`
             self._children[child].phase = Phase.DOWN
         self._fallen.clear()
         self._is_closing = True
@@ -291,13 +286,13 @@ class Children:
         return self._advance()
 
     def reopen(self) -> None:
-        """Begin anew with the children that `close` has kept; the past does not count."""
+        """Reset the restart history for a new activation, with the children that `close` has kept."""
         self._intensity = Intensity(self._strategy.max_restarts, self._strategy.within)
         self._is_closing = self._is_closed = self._is_final = False
         self._has_given_up = False
         self._is_unsorted = False
         self._is_listening = self._declares
-        self._fallen: dict[Hashable, bool] = {}  # who went down while it listens, and whether that was a failure
+        self._fallen: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
         for child in self._children.values():
             child.failures = 0
@@ -321,7 +316,7 @@ class Children:
         if self._awaited == key:
             self._awaited = None
         if self._stopping == key or key in self._stops or self._is_closing or self._has_given_up:
-            return []  # it was to go anyway, and who waits for it goes on when its `Stop` is answered
+            return []  # the child was due to stop anyway; the reply to its `Stop` triggers the next step
         if not (child.restart is PERMANENT or (has_failed and child.restart is not TEMPORARY)):
             del self._children[key]
             return [End(key), *self._advance()]
@@ -346,7 +341,7 @@ class Children:
         return self._advance()
 
     def _take_along(self, key: Hashable) -> None:
-        """Plan to stop whom a failed child takes along, and to start all that are down after that."""
+        """Plan to stop the siblings that restart with a failed child, then to start all children that are down."""
         order = list(self._children)
         first = 0 if isinstance(self._strategy, OneForAll) else order.index(key)
         still = (Phase.DOWN, Phase.AWAY)
@@ -359,7 +354,7 @@ class Children:
         self._is_unsorted = True
 
     def _advance(self) -> list[Directive]:
-        """Return the next step of what is planned: stops first, then starts."""
+        """Return the next planned step: stops first, then starts."""
         if self._is_listening or self._stopping is not None or (self._has_given_up and not self._is_closing):
             return []
         while self._stops:

@@ -1,6 +1,6 @@
-"""What a supervisor decides: the directives that `Children` returns and the runtime carries out.
+"""The directives that `Children` returns and `SupervisorSide` executes.
 
-Each names a child by the id under which the family knows it (the runtime's ids are refs).
+A child id may be any hashable value. The runtime uses actor refs.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from ringcast.values import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Make the child, in `delay` seconds; answer with `Children.up` or `Children.failed`.
+    """Start a child after `delay` seconds, then call `Children.up` or `Children.failed`.
 
     Attributes:
-        child: Whom.
-        delay: Seconds to wait before.
-        cause: Whose failure or end is the reason; the child itself, or a sibling. None at a first start.
-        restarts: How many restarts there are in the window, this one included.
-        is_failing: Whether the child is past the root's intensity, and is retried at the backoff's limit.
+        child: The child's id.
+        delay: Seconds to wait first.
+        cause: The child or sibling whose failure or end caused the restart; None for a first start.
+        restarts: The number of restarts in the window, including this one.
+        is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
     """
 
     child: Hashable
@@ -31,11 +31,11 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """End the child's activation; answer with `Children.halted`, or `Children.gone` if it is for good.
+    """End a child's activation, then call `Children.halted`, or `Children.gone` if the stop is final.
 
     Attributes:
-        child: Whom.
-        is_final: Whether it is not to be started again; otherwise its mailbox is kept.
+        child: The child's id.
+        is_final: Whether the child ends permanently. Otherwise its mailbox is kept.
     """
 
     child: Hashable
@@ -44,18 +44,18 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """The child is down already and is not started again: its watchers hear of it."""
+    """Remove a child that is already down and does not restart, and notify its watchers."""
 
     child: Hashable
 
 
 @dataclass(frozen=True, slots=True)
 class Escalate:
-    """There were too many restarts: the supervisor itself has failed; `Children.close` is to follow.
+    """Fail the supervisor because of too many restarts. A call of `Children.close` must follow.
 
     Attributes:
-        child: Whose failure was one too many.
-        restarts: How many there were in the window.
+        child: The child whose failure exceeded the limit.
+        restarts: The number of restarts in the window.
     """
 
     child: Hashable
@@ -64,12 +64,12 @@ class Escalate:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """What `Children.declare` took has been started once: the supervisor itself is up."""
+    """Report the supervisor as up: each child from `Children.declare` has been started once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """What `Children.close` asked for is done: no child runs any more."""
+    """Signals that `Children.close` has completed and no child is running."""
 
 
 Directive = Start | Stop | End | Escalate | Ready | Closed

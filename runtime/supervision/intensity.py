@@ -1,4 +1,4 @@
-"""Restart intensity: how many restarts in how many seconds are too many."""
+"""Restart intensity: a limit on the number of restarts in a time window."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ class Intensity:
         self._recent: deque[float] = deque()
 
     def note(self, now: float) -> bool:
-        """Count a restart that is wanted at `now`; return whether it is one too many.
+        """Count a restart at `now`, and return whether it exceeds the limit.
 
         Args:
-            now: Monotonic seconds; not before any earlier call's.
+            now: Monotonic seconds; must not decrease between calls.
         """
         recent = self._recent
         recent.append(now)

@@ -1,7 +1,7 @@
-"""Notes: what a spawned actor takes along when it is started elsewhere, kept with its row in the register.
+"""Saves a spawned actor's `Notes` in its registry row, so they survive a restart on another node.
 
-Whoever notes something waits until all copies of the row have it. What several note at a time is
-written together: there is one write under way for each actor, and it carries all that is noted by then.
+A write completes when all replicas have it. Each actor has at most one write in flight, and the changes made
+meanwhile are combined into the next write.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 
 
 class RowNotes:
-    """Writes what the actors of one node note."""
+    """Writes the notes of one node's actors to the registry."""
 
     def __init__(self, host: Host, register: Registry) -> None:
-        """Belong to one node."""
+        """Start with no writes in flight."""
         self._host = host
         self._registry = register
         self._writing: dict[RowId, asyncio.Task[None]] = {}
 
     def note(self, spawn_state: SpawnState) -> None:
-        """Have written what has changed, without waiting for it."""
+        """Write an actor's notes in the background if they have changed."""
         if _is_behind(spawn_state):
             self._host.background(self.write(spawn_state))
 
     async def write(self, spawn_state: SpawnState) -> None:
-        """Return when the keepers of an actor know what it has noted by now."""
+        """Write an actor's current notes, and wait until all replicas have them."""
         while (row := _is_behind(spawn_state)) is not None:
             task = self._writing.get(row.id)
             if task is None:
@@ -41,7 +41,7 @@ class RowNotes:
             await asyncio.wait([task])
 
     async def settled(self, row_id: RowId) -> None:
-        """Wait for the write that is under way, if there is one: the actor goes on elsewhere."""
+        """Wait for the write in flight, if any, before the actor moves to another node."""
         task = self._writing.get(row_id)
         if task is not None:
             await asyncio.wait([task])
@@ -51,14 +51,14 @@ class RowNotes:
         try:
             if me is not None:
                 await self._registry.noted(row.id, me, notes)
-        finally:  # if it is no more of this run of the node, others know what it has noted
+        finally:  # never retry: a write is refused only if this incarnation no longer has the actor
             if spawn_state.row is not None:
                 spawn_state.row = replace(spawn_state.row, notes=notes)
             del self._writing[row.id]
 
 
 def _is_behind(spawn_state: SpawnState) -> Row | None:
-    """Return the row of an actor whose keepers do not know yet what it has noted."""
+    """Return the actor's row if it has notes that still need to be written, otherwise None."""
     return (
         spawn_state.row
         if spawn_state.outlives_its_node and spawn_state.row is not None and spawn_state.row.notes != spawn_state.notes

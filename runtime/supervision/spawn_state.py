@@ -1,4 +1,4 @@
-"""A life: what a spawned actor has and a keyed one has not."""
+"""The state that only spawned actors have, and typed access to it from a `Cell`."""
 
 from __future__ import annotations
 
@@ -14,32 +14,32 @@ if TYPE_CHECKING:
     from .children import Children
 
 WATCHING_MAX = 1000
-"""Watches that an actor takes along to another node; a row is not to grow without bound."""
+"""The most watches that move with an actor to another node. This bounds the size of a row."""
 
 
 @dataclass(slots=True, eq=False)
 class SpawnState:
-    """The explicit life of a spawned actor, across the activations in which it is lived.
+    """The state of a spawned actor that lasts across its activations on one node.
 
     Attributes:
         args: The constructor's positional arguments.
         kwargs: The constructor's keyword arguments.
-        restart: Whether it is started again after a failure or a normal end.
+        restart: The restart policy.
         parent: The ref of the actor that spawned it; None for the cluster's root.
-        is_orphan: Whether its parent is out of reach, so that the root stands in.
-        is_down: Whether its activation is over, and its supervisor says what comes.
-        event: How that was reported, or would be: `failed`, `ended`, or `halted`.
-        is_taken_over: Whether another activation of its supervisor has found it so, and needs no report of it.
-        is_over: Whether its supervisor has said that it is not started again.
-        why: What ended its last activation, for people.
-        restarts: How often it was started again.
-        is_failing: Whether it is past the root's intensity and retried at the backoff's limit.
-        since: When it came up last; monotonic seconds.
-        row: Its row in the register; None for one that nobody starts again elsewhere, and that nobody has named.
-        is_declaring: Whether it is a supervisor that has its children made just now, and does not know them all.
-        declared: Names of the children that it has declared at its last start.
-        removed: Names of declared children that were stopped for good: the next start leaves them out.
-        watching: Whom it watches, and on which node a spawned one was; see `WatcherSide`.
+        is_orphan: Whether the root supervises the actor because its parent is unreachable.
+        is_down: Whether the actor has no activation and waits for its supervisor to start or end it.
+        event: The report event for going down: `failed`, `ended` or `halted`.
+        is_taken_over: Whether a new activation of the supervisor already knows `event`, and needs no report.
+        is_over: Whether the supervisor has decided against a restart.
+        why: The human-readable reason why the last activation ended.
+        restarts: The number of restarts.
+        is_failing: Whether the actor exceeded the root's intensity and is retried at the maximum backoff.
+        since: The time of its last start, in monotonic seconds.
+        row: The registry row; None for an unnamed, node-local actor.
+        is_declaring: Whether the actor is a supervisor that is still creating its declared children.
+        declared: The names of the children declared at the last start.
+        removed: The names of declared children that were stopped permanently. Later starts skip them.
+        watching: The watched actors, with the last known node of each spawned one; see `WatcherSide`.
     """
 
     args: tuple[Any, ...]
@@ -63,12 +63,12 @@ class SpawnState:
 
     @property
     def outlives_its_node(self) -> bool:
-        """Whether it is started elsewhere when its node leaves or is lost."""
+        """Whether the actor restarts elsewhere when its node leaves or is lost."""
         return self.row is not None and not self.row.is_local and self.restart is not TEMPORARY
 
     @property
     def notes(self) -> Notes:
-        """What it takes along when it is started elsewhere."""
+        """The part of this state that moves with the actor to another node."""
         watching = tuple((name, key, hint) for (name, key), hint in (self.watching or {}).items())
         return Notes(tuple(sorted(self.removed or ())), watching[:WATCHING_MAX])
 
@@ -79,7 +79,7 @@ class SpawnState:
 
 
 def require_spawn_state(cell: Cell) -> SpawnState:
-    """Return the life of a spawned actor."""
+    """Return the state of an actor that is known to be spawned."""
     assert isinstance(cell.spawn_state, SpawnState), "a keyed actor has no supervisor"
     return cell.spawn_state
 

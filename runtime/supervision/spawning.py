@@ -1,11 +1,9 @@
-"""Spawned actors: how one is placed, started, found again by its name, and stopped.
+"""Creates spawned actors, finds them by name, and stops them.
 
-A spawned actor has a row in the register, which says where it runs and how to start it again when
-that node leaves or is lost; a name is given once, by the keeper of the row. Only an actor that ends
-with this node and that nobody has named has none.
+A spawned actor's registry row says where it runs and how to restart it if that node leaves or is lost. The row's
+leader keeps names unique. Only an unnamed, node-local actor has no row.
 
-What is decided elsewhere: where it runs and where it goes on (keeper), what happens when it fails or
-ends (family), and how that is carried out (supervision).
+`registry.leader` decides about relocation. `children` decides about failures, and `supervisor_side` acts on that.
 """
 
 from __future__ import annotations
@@ -37,13 +35,13 @@ from ..routing.node_calls import NodeCalls
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
 AGAIN = 0.02
-"""Seconds until a name is claimed again whose last bearer has just ended."""
+"""Seconds between retries while the registry catches up with an actor that has just ended or moved."""
 
 AWAY = 1.0
-"""Seconds for which a node that leaves may be a member after it has closed its connections."""
+"""Seconds for which a leaving node may remain a member after closing its connections."""
 
 REPORT = 5.0
-"""Seconds that a `stop` waits until the keepers and the supervisor know of the end."""
+"""Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -64,10 +62,10 @@ class Spawner:
         self._system = system
         self._at_hand: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
         self._ended: dict[RowId, str] = {}
-        """Actors that have ended here, and whose keepers do not know it yet: which call of `spawn` had made them."""
+        """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
         self._claims: dict[asyncio.Timeout, None] = {}
-        """Of spawns that wait to hear where their actors run."""
+        """The timeouts of the spawns that are waiting for the registry, so `refuse_spawns` can expire them."""
         system.verbs["renew"] = self._on_renew
         system.verbs["has"] = self._on_has
         system.verbs["load"] = self._on_load
@@ -77,7 +75,7 @@ class Spawner:
     async def spawn(
         self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
     ) -> ActorRef:
-        """Start an actor, or find the living one of that name; see `Node.spawn`."""
+        """Start an actor, or return the live actor of that name; see `Node.spawn`."""
         if not isinstance(props, Props):
             raise TypeError(f"spawn takes props(Worker, …), not {props!r}")
         if not isinstance(restart, Restart):
@@ -93,7 +91,7 @@ class Spawner:
         placement = on if on is not None else kind.actor.options.placement
         transaction = open_transaction()
         if transaction is not None and not isinstance(placement, Local):
-            # As they are now: the turn may change them before it is saved.
+            # Copy the arguments now, because the turn may change them before it commits.
             args, kwargs = cast("tuple[Any, Any]", self._host.codec.copy((props.args, props.kwargs)))
             props = replace(props, args=args, kwargs=kwargs)
         self._take(parent, ref, restart, is_up=False, is_named=name is not None)
@@ -115,7 +113,7 @@ class Spawner:
         *,
         is_named: bool,
     ) -> ActorRef:
-        """Have the actor made, or found; `new_parent` is whose child it was not before."""
+        """Create or find the actor. `new_parent` is set if this spawn added it to that parent's children."""
         try:
             where, is_new = await self._create(ref, props, restart, on, parent, is_named=is_named)
         except BaseException:
@@ -124,7 +122,8 @@ class Spawner:
         if where is None and parent is not None:
             self._lifecycle.supervisors.away(parent, ref)
         if parent is not None and parent.spawn_state is not None:
-            await self._lifecycle.notes.write(require_spawn_state(parent))  # it may be left out no more
+            # the spawn may have taken the child's name out of `removed`
+            await self._lifecycle.notes.write(require_spawn_state(parent))
         kind, key = self._host.kinds.named(ref._type_name), ref._key
         if where is not None and not is_new and parent is not None and await self._is_up(where, kind, key):
             family = self._lifecycle.supervisors.family_of(parent)
@@ -132,7 +131,7 @@ class Spawner:
         return self._ref(kind, key, where or self._host.node_id)
 
     async def _begin_kept(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
-        """Make an actor whose spawner has not waited for it."""
+        """Run a spawn that a transaction deferred. No caller is waiting, so a failure becomes a dead letter."""
         try:
             await begin()
         except RingcastError as error:
@@ -153,7 +152,7 @@ class Spawner:
         return await self.spawn(props(cls), name, PERMANENT, None, None)
 
     async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
-        """Have the children that a supervisor declares, those that were kept and new ones, started in order."""
+        """Start a supervisor's declared children in order, both kept and new ones."""
         family = self._lifecycle.supervisors.family_of(parent)
         specs = specs_of(supervisor)
         kept = {cast("ActorRef", child): cast("ActorRef", child) for child in family}
@@ -187,7 +186,7 @@ class Spawner:
         return self._ref(kind, key, where or self._host.node_id)
 
     async def _renew(self, ref: ActorRef, spec: ChildSpec) -> bool:
-        """Give a child that was kept the arguments of this start; False if it has ended meanwhile."""
+        """Give a kept child new constructor arguments. Return False if it has ended or cannot be reached."""
         try:
             where = await self.locate(ref)
             args, kwargs = list(spec.props.args), spec.props.kwargs
@@ -200,7 +199,7 @@ class Spawner:
             return False
 
     def _cannot_travel(self, props: Props[Any]) -> CodecError:
-        """Return the error that names the constructor's argument which cannot travel."""
+        """Return an error that names the constructor argument that cannot be encoded."""
         error = self._host.codec.explain_arguments(props.args, props.kwargs)
         what = f"props({props.cls.__qualname__}, …): {error}; with on=Local() it need not"
         return CodecError(what, error.path)
@@ -216,7 +215,7 @@ class Spawner:
         is_named: bool,
         is_held: bool = False,
     ) -> tuple[str | None, bool]:
-        """Have the actor made, or held until it is to start; return its node's id, if any, and whether it is new."""
+        """Create an actor, unstarted if `is_held`. Return the id of its node, if any, and whether it is new."""
         kind = self._host.kinds.named(ref._type_name)
         placement = on if on is not None else kind.actor.options.placement
         cannot_travel = self._host.kinds.hosts(kind) == (self._host.node_id,) and kind.actor.by_value
@@ -252,15 +251,15 @@ class Spawner:
                 where = found.host
                 if where is None or is_new or await self._is_there(where[0], kind, ref._key):
                     return None if where is None else where[0], is_new
-                await self._host.wait_for_view(AGAIN)  # it has ended, and its keeper does not know it yet
+                await self._host.wait_for_view(AGAIN)  # the leader does not know yet that the actor has ended
         finally:
             self._at_hand.pop(row.claim, None)
 
     async def _claim(self, row: Row, *, is_held: bool) -> tuple[Row, bool]:
-        """See `Registry.claim`.
+        """Call `Registry.claim` in a way that `refuse_spawns` can interrupt.
 
         Raises:
-            NodeStopped: Besides, at once or as soon as it is known, if this node leaves and there is no other.
+            NodeStopped: As soon as this node is leaving and no other member remains.
         """
         limit = asyncio.timeout(None)
         try:
@@ -283,11 +282,11 @@ class Spawner:
             self._claims.pop(limit, None)
 
     def _is_last(self) -> bool:
-        """Whether this node leaves, and nobody is left to take what it has."""
+        """Return whether this node is leaving and no member can take over its actors."""
         return self._host.is_leaving and not self.has_successors()
 
     def refuse_spawns(self) -> None:
-        """Let nobody wait for an actor that cannot be started any more."""
+        """Fail the pending spawns if this node is leaving and no other member remains."""
         if self._claims and self._is_last():
             for limit in self._claims:
                 if not limit.expired():
@@ -308,7 +307,7 @@ class Spawner:
     def _take(
         self, parent: Cell | None, ref: ActorRef, restart: Restart, *, is_up: bool, is_named: bool = True
     ) -> None:
-        """Note a child with its parent."""
+        """Add a child to its parent's children."""
         if parent is None:
             return
         family = self._lifecycle.supervisors.family_of(parent)
@@ -327,9 +326,9 @@ class Spawner:
         return ref_class(kind.actor)(self._router, kind.name, key, node)
 
     async def stop(self, ref: Any, *how: Any) -> None:
-        """Stop an actor for good, and return when it has ended; a keyed one is deactivated.
+        """Stop an actor permanently and wait until it has ended. A keyed actor is deactivated.
 
-        `how` is the reason, if it is another than that somebody wants it, and whether its supervisor does.
+        `how` holds the optional `reason` and `is_supervised` arguments of the "stop" request; see `ChildSide`.
         """
         target = require_ref(ref, "stop")
         name, key, hint = target._type_name, target._key, target._node
@@ -344,7 +343,7 @@ class Spawner:
                 host, _ = await self._registry.find(name, key, or_end=True)
                 if host is None:
                     return
-                if host[0] == last:  # it has just gone from there, and its keeper does not know it yet
+                if host[0] == last:  # the leader does not know yet that the actor has left that node
                     await self._host.wait_for_view(AGAIN)
                 where = host[0]
             try:
@@ -358,25 +357,25 @@ class Spawner:
             last = where
 
     async def locate(self, ref: ActorRef, *, afresh: bool = False) -> str:
-        """Return the id of the member where an actor is, or would be activated; `afresh` by its keeper's word.
+        """Return the id of the member where an actor runs or would be activated. `afresh` bypasses the cache.
 
         Raises:
-            Unreachable: If it is nowhere.
+            Unreachable: If the actor has ended or no member hosts it.
         """
         return await self._registry.locate(ref, afresh=afresh)
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
-        """Whether a spawned actor is on a member, as far as this node knows."""
+        """Return whether a spawned actor's last known location is a current member."""
         return self._registry.locations.of(ref._type_name, ref._key, ref._node or "") is not None
 
     # ---- where the actor lives ---------------------------------------------------------------------
 
     async def begin(self, row: Row, kin: Sequence[Row], *, is_held: bool) -> None:
-        """Make the cell of a spawned actor, as the leader of its row says.
+        """Create the cell of a spawned actor at the request of its row's leader.
 
         Raises:
-            CodecError: If its arguments cannot be decoded here.
-            Unreachable: If it cannot be made here.
+            CodecError: If this node cannot decode the arguments.
+            Unreachable: If this node does not host the class.
         """
         kinds, key = self._host.kinds, (SPAWNED, row.id[1])
         kind = kinds.named(row.id[0])
@@ -385,13 +384,13 @@ class Spawner:
             or (held := require_spawn_state(cell).row) is None
             or (cell.is_going and held.claim != row.claim)
         ):
-            await self._host.next_retired()  # the name is free once its last bearer has gone
+            await self._host.next_retired()  # wait for the previous actor of this name to end
         if cell is not None:
             assert cell.spawn_state is not None, "a spawned actor has a life"
             require_spawn_state(cell).row = row
             return
         if self._ended.get(row.id) == row.claim:
-            return  # its keepers will know in a moment
+            return  # the actor has already ended, and that report is in flight
         args, kwargs = self._at_hand.get(row.claim) or self._host.codec.unpack(self._host.codec.unpack(row.spec)[0])
         parent = None if row.parent is None else kinds.ref_by_name(*row.parent, None)
         if parent is not None and is_spawned(parent._key):
@@ -408,7 +407,7 @@ class Spawner:
             self._lifecycle.supervisors.take_kin(cell, children)
 
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
-        """Take new arguments for an actor that a supervisor has kept, and starts again."""
+        """Replace the constructor arguments of a kept child that is about to restart."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.is_going or cell.spawn_state is None:
             return False
@@ -419,7 +418,7 @@ class Spawner:
     # ---- the end of a life -------------------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
-        """The cell of a spawned actor is gone: it has ended for good, or goes on elsewhere."""
+        """Report that a spawned actor's cell was removed, because the actor has ended or is moving."""
         spawn_state, name, key = spawn_state_of(cell), cell.kind.name, cell.key
         assert spawn_state is not None, "a keyed actor has no life of its own"
         me = self._registry.me
@@ -460,13 +459,13 @@ class Spawner:
         task.add_done_callback(done)
 
     async def reported(self, name: str, key: Any) -> None:
-        """Wait until keepers and supervisor know that an actor has ended, for `REPORT` seconds at most."""
+        """Wait up to `REPORT` seconds until the registry and the supervisor know that an actor has ended."""
         task = self._reports.get((name, key[1])) if is_spawned(key) else None
         if task is not None:
             await asyncio.wait([task], timeout=REPORT)
 
     async def handed_over(self, seconds: float) -> None:
-        """Wait until the actors and the rows of this node are elsewhere, for `seconds` at most: it leaves."""
+        """Wait up to `seconds` until other members have taken over this leaving node's actors and rows."""
         end = monotonic() + seconds
         if not self.has_successors():
             return
@@ -476,7 +475,7 @@ class Spawner:
             await self._host.wait_for_view(AGAIN)
 
     def has_successors(self) -> bool:
-        """Whether there are others that may take what this node has."""
+        """Return whether another member can take over this node's actors."""
         here = self._host.node_id
         return any(member.id != here and not member.leaving for member in self._host.kinds.members.values())
 
@@ -496,7 +495,7 @@ class Spawner:
         return cell
 
     async def _on_has(self, name: str, key: Any) -> bool | None:
-        """Say whether an actor of that name lives here, and is up; None if not. Who asks supervises it from now on."""
+        """Return whether an actor is up, or None if it is not here. An orphan is returned to its parent."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.is_going:
             return None
@@ -507,6 +506,6 @@ class Spawner:
 
 
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:
-    """Return the key of a spawned actor: whose child it is, and its name among its siblings."""
+    """Return the key of a spawned actor, built from its parent's path and its own name."""
     above = spawned_path(None if parent is None else parent.me)
     return SPAWNED, f"{above}/{name if name is not None else uuid.uuid4().hex[:12]}"

@@ -1,18 +1,15 @@
-"""Supervision at work: what a `Children` decides is carried out, and what happens is told to it.
+"""Delivers children's events to `Children` and executes the directives that it returns.
 
-The family of an actor is kept beside its activation, so decisions are made at the supervisor's
-node. Children may run on other nodes: their nodes report, and take orders, by the system's verbs;
-on one node both are plain calls. The cluster's root needs no node: it decides for each child apart,
-so each node keeps a root for the actors that run there.
+Decisions are made on the supervisor's node. Reports from remote children and requests to them go through `NodeCalls`;
+on one node they are plain calls. The cluster's root treats each child separately, so every node has its own root.
 
-A spawned actor that is down keeps its cell: its mailbox, its watchers and its place among its
-siblings wait for what its supervisor says. The children of a `Supervisor` that is started again are
-kept so, too; those of other actors end with the activation that spawned them.
+A spawned actor that is down keeps its cell, mailbox, watchers and position among its siblings until its supervisor
+decides. The children of a restarting `Supervisor` are kept in the same way. The children of other actors end with the
+activation that spawned them.
 
-A child that was lost with its node is started again elsewhere by the register, and reports from there:
-to its family that is no failure. A supervisor that was lost is started again, too, and finds its living
-children. Orders and reports follow both. Where the register knows nothing of a supervisor any more, its
-children are left running, and the root stands in until somebody spawns them by their names.
+The registry restarts a child that was lost with its node, which does not count as a failure. It also restarts a lost
+supervisor, which then takes over its live children. Requests and reports follow both to their new nodes. If the
+registry no longer knows a supervisor, its children keep running under the root until they are spawned again by name.
 """
 
 from __future__ import annotations
@@ -43,10 +40,10 @@ if TYPE_CHECKING:
     from .lifecycle import Lifecycle
 
 SOON = 0.005
-"""Seconds until an actor is looked for again that has just gone from where it was."""
+"""Seconds until the next attempt to reach an actor that has just left its node."""
 
 AGAIN = 1.0
-"""Seconds after which an order to another node that was not answered is repeated, or at the next view."""
+"""Seconds until an unanswered request is retried. A new view ends the wait early."""
 
 _WITH_THE_NODE = frozenset({"leaving", "lost"})
 
@@ -56,21 +53,20 @@ class TooManyRestarts(Exception):
 
 
 class SupervisorSide:
-    """Carries out, on one node, what the supervisors there decide."""
+    """Executes the decisions of the supervisors on one node."""
 
     def __init__(
         self, host: Host, system: NodeCalls, lifecycle: Lifecycle, root: Strategy, rng: random.Random, patience: float
     ) -> None:
-        """Belong to one node.
+        """Create this node's root and install the request handlers.
 
         Args:
-            host: Has the activations.
-            system: Reaches other nodes.
+            host: Holds the activations.
+            system: Sends requests to other nodes.
             lifecycle: Holds the other parts of supervision.
-            root: How the cluster's root treats its children.
-            rng: Draws the jitter of restarts.
-            patience: Seconds that a running turn, and `on_stop`, may take once an actor is to be stopped by
-                its supervisor, before it is cancelled.
+            root: The strategy for actors that have no parent.
+            rng: The source of backoff jitter.
+            patience: Seconds that a running turn, and `on_stop`, may take once a supervisor stops an actor.
         """
         self._host = host
         self._lifecycle = lifecycle
@@ -87,19 +83,19 @@ class SupervisorSide:
     # ---- at the child's node: what happens is reported -------------------------------------------
 
     def started(self, cell: Cell) -> None:
-        """A spawned actor has been made, and `on_start` has run."""
+        """Report that a spawned actor is up: it was constructed and `on_start` has run."""
         spawn_state = require_spawn_state(cell)
         spawn_state.is_down = False
         spawn_state.since = monotonic()
         self._report(cell, "up")
 
     def is_down(self, cell: Cell, event: str, why: str) -> None:
-        """The activation of a spawned actor is over, its cell is kept: its supervisor decides.
+        """Report that a spawned actor's activation has ended. The cell is kept until the supervisor decides.
 
         Args:
-            cell: The actor's.
-            event: ``failed``, ``ended`` (by itself), or ``halted`` (as its supervisor said).
-            why: The reason for people.
+            cell: The actor's cell.
+            event: ``failed``, ``ended`` (by itself), or ``halted`` (by its supervisor).
+            why: The human-readable reason.
         """
         spawn_state = require_spawn_state(cell)
         spawn_state.is_down = True
@@ -111,10 +107,10 @@ class SupervisorSide:
             spawn_state.why = why
             self._report(cell, event)
         elif spawn_state.parent is not None and not self._lifecycle.spawner.is_elsewhere(spawn_state.parent):
-            self._report(cell, "known")  # who has halted it was lost, and may have no successor
+            self._report(cell, "known")  # the supervisor was lost: check whether it has a successor
 
     def gone_on(self, cell: Cell) -> None:
-        """A spawned actor leaves this node, to go on elsewhere: a family here waits for it, as others' do."""
+        """Tell a local supervisor that its child is moving to another node."""
         spawn_state = require_spawn_state(cell)
         if spawn_state.parent is None or spawn_state.is_orphan:
             self._hear(None, self.root, cell.me, "gone", "")
@@ -122,11 +118,11 @@ class SupervisorSide:
         parent = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
         if parent is not None and (family := children_of(parent)) is not None:
             if family.stopping == cell.me:
-                return  # it is answered for
+                return  # the pending `Stop` handles the move
             self.away(parent, cell.me)
 
     def released(self, cell: Cell, reason: str) -> asyncio.Task[None] | None:
-        """A spawned actor has ended for good; return what ends when its supervisor has taken that in."""
+        """Report an actor's permanent end. Return the task that completes the report, if one is needed."""
         return self._report(cell, "gone", reason)
 
     def _report(self, cell: Cell, event: str, reason: str = "") -> asyncio.Task[None] | None:
@@ -146,7 +142,7 @@ class SupervisorSide:
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
         spawn_state = require_spawn_state(cell)
 
-        def is_void() -> bool:  # something newer has been said of it
+        def is_void() -> bool:  # a newer state has superseded this report
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
         known = await self._order(parent, "report", cell.me, event, reason, is_void=is_void)
@@ -154,7 +150,7 @@ class SupervisorSide:
             self._stand_in(cell, event)
 
     def _is_here(self, ref: ActorRef) -> bool:
-        """Whether an actor is on this node, or would be."""
+        """Return whether an actor runs on this node or would be activated here."""
         if ref._key in self._host.kinds.named(ref._type_name).cells:
             return True
         if ref._node is not None:
@@ -162,7 +158,7 @@ class SupervisorSide:
         return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key) == self._host.node_id
 
     def _stand_in(self, cell: Cell, event: str) -> None:
-        """The supervisor of an actor is out of reach, or knows nothing of it: the root stands in."""
+        """Put an actor under the root, because its supervisor is unreachable or does not know it."""
         spawn_state = require_spawn_state(cell)
         if spawn_state.is_orphan or event == "gone" or cell.kind.cells.get(cell.key) is not cell:
             return
@@ -172,7 +168,7 @@ class SupervisorSide:
         self._hear(None, self.root, cell.me, "failed" if event == "known" else event, "")
 
     def adopt(self, cell: Cell) -> bool:
-        """A living actor was found by its name: its parent supervises it again. Return whether it is up."""
+        """Put an actor back under its parent if it was an orphan. Return whether it is up."""
         spawn_state = require_spawn_state(cell)
         if spawn_state.is_orphan:
             spawn_state.is_orphan = False
@@ -183,9 +179,9 @@ class SupervisorSide:
 
     async def _on_report(self, name: str, key: Any, child: ActorRef, event: str, reason: str) -> bool | None:
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
-            return None  # it has gone on elsewhere
+            return None  # the supervisor has moved
         where = self._host.kinds.members.get(child._node or "")
-        if where is not None:  # else a view without its last place would have it taken for lost
+        if where is not None:  # otherwise the child would count as lost when its previous node leaves
             self._registry.locations.learn(child._type_name, child._key, where.identity)
         knows = self._hear_at(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
         cell = self._host.kinds.named(name).cells.get(key)
@@ -194,13 +190,13 @@ class SupervisorSide:
         return knows
 
     def _hear_at(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
-        """Take a report for a supervisor of this node; return False if it does not know the child."""
+        """Deliver a report to a local supervisor. Return False if the supervisor does not know the child."""
         cell = self._host.kinds.named(parent._type_name).cells.get(parent._key)
         family = children_of(cell)
         if cell is None or family is None or child not in family:
             if cell is None or not cell.kind.supervises:
                 return event == "gone"
-            # It holds children before it knows them all; then it sees for itself whether they are up.
+            # A declaring supervisor does not know all its children yet. It queries their state afterwards.
             is_declaring = cell.actor is None or (
                 cell.spawn_state is not None and require_spawn_state(cell).is_declaring
             )
@@ -224,12 +220,12 @@ class SupervisorSide:
                 if parent is not None and reason == "stopped" and not family.is_closing and family.stopping != child:
                     leave_out(parent, child)
                 directives = family.gone(child)
-            case _:  # "known", which only asks
+            case _:  # "known" only checks that the supervisor knows the child
                 pass
         self.carry_out(parent, family, directives)
 
     def carry_out(self, parent: Cell | None, family: Children, directives: Iterable[Directive]) -> None:
-        """Do what a family has decided; `parent` is None for the root."""
+        """Execute the directives for a supervisor's children. `parent` is None for the root."""
         for directive in directives:
             match directive:
                 case Start(child):
@@ -238,7 +234,7 @@ class SupervisorSide:
                     ref = cast("ActorRef", child)
                     reason = self._closing[family][1] if family in self._closing else "stopped"
                     if reason in _WITH_THE_NODE and family.is_named(ref) and not self._is_here(ref):
-                        self._host.loop.call_soon(self._hear, parent, family, ref, "gone", "")  # it runs on
+                        self._host.loop.call_soon(self._hear, parent, family, ref, "gone", "")  # it keeps running
                         continue
                     if not (self._is_here(ref) and family.is_named(ref)):
                         reason = "stopped"
@@ -257,7 +253,7 @@ class SupervisorSide:
                     if parent.spawn_state is not None and parent.kind.supervises:
                         self.started(parent)
                 case Closed():
-                    if family in self._closing:  # else nobody waits any more: the node stops
+                    if family in self._closing:  # absent if the node is stopping and `close` was cancelled
                         self._closing[family][0].set_result(None)
 
     def _start(self, parent: Cell | None, family: Children, child: ActorRef, start: Start) -> None:
@@ -271,20 +267,20 @@ class SupervisorSide:
             self._hear(parent, family, child, "gone", "")
 
     async def _halt(self, parent: Cell | None, family: Children, child: ActorRef, reason: str | None) -> None:
-        """Stop a child, for good if there is a reason, and tell its family when that is done."""
+        """Stop a child, permanently if `reason` is given, and report the result to `Children`."""
         if reason is not None:
             await self._lifecycle.spawner.stop(child, reason, True)
             self._hear(parent, family, child, "gone", "")
             return
-        # Who was lost meanwhile is started again elsewhere, and is not to be halted there.
+        # A child that is lost meanwhile restarts on another node, and must not be halted there.
         is_kept = await self._order(child, "halt", is_void=lambda: family.stopping != child)
         if is_kept and family.stopping != child and child in family and not family.is_closing:
-            self._start(parent, family, child, Start(child, 0.0, None, 0))  # its next activation has got the order
+            self._start(parent, family, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
         elif is_kept or family.stopping == child:
             self._hear(parent, family, child, "halted" if is_kept else "gone", "")
 
     async def _order(self, ref: ActorRef, verb: str, *rest: Any, is_void: Callable[[], bool] = lambda: False) -> Any:
-        """Tell an actor's node until it answers, wherever the actor is meanwhile; None if it has ended, or is void."""
+        """Send a request to an actor's current node until it replies; None if the actor has ended or `is_void()`."""
         where = ""
         while True:
             is_again, last = bool(where), where
@@ -294,7 +290,7 @@ class SupervisorSide:
                 return None
             if is_void():
                 return None
-            if where == last:  # it has just gone from there, and its keeper does not know it yet
+            if where == last:  # the leader does not know yet that the actor has left that node
                 await self._host.wait_for_view(SOON)
             try:
                 done = await self._system.call(where, verb, ref._type_name, ref._key, *rest)
@@ -314,7 +310,7 @@ class SupervisorSide:
     # ---- the supervisor's own beginning and end --------------------------------------------------
 
     def family_of(self, parent: Cell) -> Children:
-        """Return the children of an actor of this node."""
+        """Return the `Children` of a local actor, creating it on first use."""
         if (family := children_of(parent)) is None:
             family = parent.children = self._new_family(parent, declares=parent.kind.supervises)
         return family
@@ -323,17 +319,17 @@ class SupervisorSide:
         return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
 
     async def adopt_children(self, parent: Cell, family: Children) -> None:
-        """Go on with the children that an actor has found at its start, and that it does not declare."""
+        """Resume supervising the undeclared children that an actor found at its start."""
         await self.take_over(parent, family)
-        if family.is_listening:  # else the parent goes already
+        if family.is_listening:  # false if the parent is already stopping
             self.carry_out(parent, family, family.declare((), monotonic()))
 
     async def take_over(self, parent: Cell, family: Children) -> None:
-        """Learn how the children are that a supervisor has when it begins, whatever the last one had ordered."""
+        """Query the actual state of the children that a starting supervisor has inherited."""
         await asyncio.gather(*(self._learn(parent, family, cast("ActorRef", child)) for child in family))
 
     async def _learn(self, parent: Cell, family: Children, child: ActorRef) -> None:
-        while family.is_started(child):  # else it was lost meanwhile, and comes up by itself
+        while family.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
             where = self._registry.locations.of(child._type_name, child._key, child._node or "")
             try:
                 event = where and await self._system.call(where, "take_over", child._type_name, child._key)
@@ -347,9 +343,9 @@ class SupervisorSide:
             return
 
     async def close(self, parent: Cell, reason: str) -> None:
-        """Stop what an actor has spawned, last started first, because its activation ends.
+        """Stop an actor's children in reverse start order, because its activation is ending.
 
-        The children of a `Supervisor` that may be started again are kept: they are down, and wait.
+        The children of a `Supervisor` that may restart keep their cells and stay down.
         """
         family = children_of(parent)
         if family is None:
@@ -371,7 +367,7 @@ class SupervisorSide:
             parent.children = None
 
     def take_kin(self, parent: Cell, kin: Iterable[tuple[ActorRef, Restart]]) -> None:
-        """A supervisor is started again because its node was lost or has left: here are the children that it had."""
+        """Restore the children of a supervisor that restarts here after its node left or was lost."""
         family = parent.children = self._new_family(parent, declares=True)
         for child, restart in kin:
             is_up = self._lifecycle.spawner.is_elsewhere(child)
@@ -380,20 +376,20 @@ class SupervisorSide:
                 family.moved(child)
 
     def stops_with_its_parent(self, cell: Cell) -> bool:
-        """Whether an actor has a parent on this node, which stops it in its turn."""
+        """Return whether an actor has a parent on this node that stops it in order."""
         parent = None if cell.spawn_state is None else cell.spawn_state.parent
         above = None if parent is None else self._host.kinds.named(parent._type_name).cells.get(parent._key)
         return above is not None and above.children is not None and cell.me in above.children
 
     def is_failing(self, cell: Cell, now: float) -> bool:
-        """Whether an actor is past the root's intensity, and has not been up for long enough since."""
+        """Return whether an actor exceeded the root's intensity and has not stayed up long enough since."""
         spawn_state = spawn_state_of(cell)
         if spawn_state is None or not spawn_state.is_failing:
             return False
         return spawn_state.is_down or now - spawn_state.since < self._root_strategy.within
 
     def view_changed(self) -> None:
-        """Say who was lost with its node, and see that nobody waits for orders from there."""
+        """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
         lost = self._registry.locations.view_changed()
         for cell in self._host.cells():
             for child in cell.children or ():
@@ -410,13 +406,13 @@ class SupervisorSide:
                 self._report(cell, "known")
 
     def away(self, parent: Cell, child: ActorRef) -> None:
-        """A child was lost, or waits for a node that fits: it comes up by itself, or somebody ends it."""
+        """Mark a child as lost or waiting for a node. The registry either starts or ends it."""
         if (family := children_of(parent)) is not None and not self._is_here(child):
             self.carry_out(parent, family, family.moved(child))
             self._host.background(self._ask_for(parent, family, child))
 
     async def _ask_for(self, parent: Cell, family: Children, child: ActorRef) -> None:
-        """See whether a child is started again elsewhere; it reports from there."""
+        """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
         host, reason = None, None
         with contextlib.suppress(CallError):
             host, reason = await self._registry.find(child._type_name, child._key)
@@ -425,7 +421,7 @@ class SupervisorSide:
 
 
 def leave_out(parent: Cell, child: ActorRef) -> None:
-    """Remember that a child was stopped for good, whatever `children` says at the next start."""
+    """Record that a declared child was stopped permanently, so later starts of its parent skip it."""
     name = child_name(parent.me, child)
     if parent.spawn_state is not None and name in require_spawn_state(parent).declared:
         require_spawn_state(parent).removed = (require_spawn_state(parent).removed or set()) | {name}

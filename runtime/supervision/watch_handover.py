@@ -1,16 +1,15 @@
-"""Wills: what becomes of the watches of keyed actors when the nodes of these are lost.
+"""Backs up the watches of keyed actors, so they survive the loss of the watcher's node.
 
-A spawned watcher's watches stand in its row. A keyed actor has none, so the node where it is active makes a *will*
-for each watch, and two others, its *witnesses*, keep it: the first members, by the ring of the register, that are not
-that node. When its run is in no view any more, a witness hands the watch to the watcher's new owner, which makes a
-will of its own before it says that it has it. So a watch is lost only with three nodes at once, and it does not matter
-whether that of the watched actor is among them.
+A spawned watcher's watches are stored in its row. A keyed actor has no row, so its node sends a `WatchRecord` for each
+watch to two *backups*: the first other members on the registry's ring. When that node leaves the view, a backup hands
+the watch to the watcher's new owner, which backs it up again before acknowledging. A watch is therefore lost only if
+three nodes fail at once, whether or not the watched actor's node is among them.
 
-The first witness hands it on at once, the second one a little later if it was not told that this is done. Who hands
-on what the owner has already, or what the watcher has been told, changes nothing: see `WatcherSide`.
+The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
+a watch that the owner already has, or that has already fired, has no effect; see `WatcherSide`.
 
-A limited node makes no wills, for nobody would keep them. A watch is not handed to one either, for it may not watch:
-the witness keeps it itself.
+A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
+over the watch itself if the new owner is limited.
 """
 
 from __future__ import annotations
@@ -33,31 +32,31 @@ if TYPE_CHECKING:
     from .lifecycle import Lifecycle
 
 WITNESSES = 2
-"""Members that keep a will besides the node that has made it."""
+"""The number of members that store a record, besides the watcher's node."""
 
 AGAIN = 0.5
-"""Seconds until a node is told again that did not answer; and by which the next witness is later than the first."""
+"""Seconds until an unanswered request is retried; also the delay between the first and the second backup."""
 
 BATCH = 200
-"""Wills in one message."""
+"""The most records in one message."""
 
 Target = tuple[str, Any]
 WatchId = tuple[Target, Target]
-"""Who watches, and whom."""
+"""The watcher and the watched actor."""
 
 
 @dataclass(frozen=True, slots=True)
 class Will:
-    """A watch, as it is handed on.
+    """The data needed to resume a watch on another node.
 
     Attributes:
         watcher: The keyed actor that watches.
-        target: Whom it watches.
-        hint: The node where that one was, if it is a spawned one.
-        host: The run of the node where that one is; None if it was not found yet.
-        since: The number of the view in which the watch has begun.
-        run: The run of the node that has made the will.
-        witnesses: The runs of those that keep it, in the order in which they hand it on.
+        target: The watched actor.
+        hint: The node in the target's ref, if the target is spawned.
+        host: The node incarnation that runs the target; None if not located yet.
+        since: The number of the view in which the watch began.
+        run: The node incarnation that created the record.
+        backups: The node incarnations that store the record, in handover order.
     """
 
     watcher: Target
@@ -70,17 +69,17 @@ class Will:
 
     @property
     def id(self) -> WatchId:
-        """Names the watch."""
+        """The watcher and the target, which identify the watch."""
         return self.watcher, self.target
 
     def to_wire(self) -> list[Any]:
-        """Return it as plain values."""
+        """Encode the record as plain values."""
         host = None if self.host is None else [*self.host]
         return [*self.id, self.hint, host, self.since, [*self.run], [[*run] for run in self.witnesses]]
 
 
 def will_from_wire(parts: list[Any]) -> Will:
-    """Return a will that came as plain values."""
+    """Decode a record from plain values."""
     watcher, target, hint, host, since, run, witnesses = parts
     known = None if host is None else (host[0], host[1])
     runs = tuple((node, incarnation) for node, incarnation in witnesses)
@@ -88,10 +87,10 @@ def will_from_wire(parts: list[Any]) -> Will:
 
 
 class WatchHandover:
-    """The wills that one node has made, and those that it keeps for others."""
+    """The watch records that one node has created, and those that it stores as a backup."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
-        """Belong to one node."""
+        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
@@ -105,10 +104,10 @@ class WatchHandover:
     # ---- the node of the watcher -----------------------------------------------------------------
 
     async def make(self, watcher: Target, target: Target, hint: str | None, host: Identity | None, since: int) -> None:
-        """Return when the witnesses keep a will, in place of an earlier one for the same watch."""
+        """Create or replace the record of a watch, and wait until the backups have it."""
         me = self._registry.me
         if me is None:
-            return  # between two runs of this node
+            return  # between two incarnations of this node
         made = self._with_witnesses(Will(watcher, target, hint, host, since, me))
         if self._made.get(made.id) != made:
             self._replace(made)
@@ -129,7 +128,7 @@ class WatchHandover:
         self._dismiss(will, () if old is None else set(old.witnesses) - set(will.witnesses))
 
     def withdraw(self, watcher: Target, target: Target) -> None:
-        """A watch is over, or another node has it: nobody hands it on from here."""
+        """Delete the record of a watch that has ended or moved to another node."""
         will = self._made.pop((watcher, target), None)
         if will is not None:
             self._dismiss(will, will.witnesses)
@@ -140,11 +139,11 @@ class WatchHandover:
                 self._system.post(node, "unwitness", *will.id, [*will.run])
 
     async def _tell(self, witness: Identity, wills: list[Will]) -> None:
-        """Have a witness keep wills, for as long as it is one."""
+        """Send records to a backup, and retry while it is a member and the records are current."""
         while wills:
             member = self._host.kinds.members.get(witness[0])
             if member is None or member.identity != witness:
-                return  # the view that says so has found another one
+                return  # `view_changed` chooses a replacement
             try:
                 await self._system.call(witness[0], "witness", [will.to_wire() for will in wills[:BATCH]])
             except CallError as error:
@@ -168,7 +167,7 @@ class WatchHandover:
             del self._kept[watch_id]
 
     async def _hand_on(self, will: Will, runs: set[Identity]) -> None:
-        """Have the watcher's owner keep the watch; if the watched actor has ended by then, it finds that."""
+        """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
         kinds = self._host.kinds
         parts = *will.id, will.hint, None if will.host is None else [*will.host], will.since, None
         me = self._registry.me
@@ -195,12 +194,12 @@ class WatchHandover:
     # ---- views -----------------------------------------------------------------------------------------
 
     def fenced(self) -> None:
-        """This run of the node is over: what it has made is handed on, and what it kept is made anew, by others."""
+        """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
         self._made.clear()
         self._kept.clear()
 
     def view_changed(self, view: View) -> None:
-        """Find witnesses for those that are no more; hand on what those have left that are lost."""
+        """Update the backups of this node's records, and hand over the watches of lost nodes."""
         runs = {member.identity for member in view.members}
         news: dict[Identity, list[Will]] = {}
         for will in list(self._made.values()):

@@ -1,10 +1,10 @@
-"""Watched: whom this node is to tell when its actors end.
+"""Tracks the watches on this node's actors, and notifies the watchers' nodes when an actor ends.
 
-It knows the watch by its number on the watcher's node. If that node is lost, the watch is told to this one again by
-whichever node has it then: see `WatcherSide` and `WatchHandover`.
+A watch is identified by the watcher's node and a number. If that node is lost, the node that takes over the watch
+registers it again; see `WatcherSide` and `WatchHandover`.
 
-From a limited node others take answers, and no news. So the watcher's node asks it, again and again, whether the actor
-has ended (`end_of`), and it answers when that is so.
+Members accept replies from a limited node, but no notifications. The watcher's node therefore long-polls a limited
+node with the request "end_of".
 """
 
 from __future__ import annotations
@@ -23,32 +23,30 @@ if TYPE_CHECKING:
 Target = tuple[str, Any]
 
 ANSWERS_WITHIN = 2.0
-"""Seconds after which a limited node answers that an actor has not ended yet; to be asked again costs a message."""
+"""Seconds until a limited node answers a poll with "not ended yet". Each new poll costs a message."""
 
 
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
-        """Belong to one node."""
+        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
         self._untold: dict[tuple[str, int], asyncio.Future[str]] = {}
-        """On a limited node: why an actor has ended, for the watchers that will ask, or do."""
+        """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
         system.verbs["watch"] = self._on_watch
         system.verbs["unwatch"] = self._on_unwatch
         system.verbs["end_of"] = self._on_end_of
 
     async def _on_watch(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> str | None:
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
-            await self._lifecycle.spawner.reported(
-                name, key
-            )  # it may go on elsewhere: its keeper says where from now on
+            await self._lifecycle.spawner.reported(name, key)
             if key not in self._host.kinds.named(name).cells:
                 return "ended"
-        # What code watches outlives the run of its node: it has the same number in the next one.
+        # A watch held by application code has no `run`: it keeps its number across incarnations of its node.
         self._watchers.setdefault((name, key), {})[node, number] = None if run is None else (run[0], run[1])
         return None
 
@@ -57,7 +55,7 @@ class WatchedSide:
         self._untold.pop((node, number), None)
 
     async def _on_end_of(self, node: str, number: int) -> str | None:
-        """Return why the actor of a watch has ended; None if it has not within a while."""
+        """Return why a watched actor ended; None if it is still alive after `ANSWERS_WITHIN` seconds."""
         end = self._untold.setdefault((node, number), self._host.loop.create_future())
         await asyncio.wait([end], timeout=ANSWERS_WITHIN)
         if not end.done():
@@ -73,7 +71,7 @@ class WatchedSide:
                 del self._watchers[target]
 
     def ended(self, name: str, key: Any, reason: str) -> None:
-        """An actor of this node has ended for good: tell who watches it."""
+        """Notify the watchers of a local actor that has ended permanently."""
         for node, number in sorted(self._watchers.pop((name, key), {})):
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
                 self._system.post(node, "ended", number, reason)
@@ -81,23 +79,23 @@ class WatchedSide:
                 end.set_result(reason)
 
     def moved(self, name: str, key: Any) -> None:
-        """An actor goes on elsewhere: who watches it follows it there when this node has left."""
+        """Drop the watches on a moving actor. The watchers register again once this node has left."""
         self._watchers.pop((name, key), None)
 
     def released(self, name: str, key: Any, reason: str) -> None:
-        """A keyed activation of this node has gone; going idle or moving is no end."""
+        """Handle the removal of a keyed activation. Going idle or moving does not count as an end."""
         if reason in ("stopped", "ended"):
             self.ended(name, key, reason)
         elif reason != "idle":
-            self._watchers.pop((name, key), None)  # the watchers follow by the view
+            self._watchers.pop((name, key), None)  # the watchers find the new owner in the view
 
     def fenced(self) -> None:
-        """This run of the node is over: who watches its actors looks for them elsewhere."""
+        """Drop all watches because this node's incarnation has ended. The watchers register elsewhere."""
         self._watchers.clear()
         self._untold.clear()
 
     def view_changed(self, view: View) -> None:
-        """Forget the watches of those that were lost with their node."""
+        """Drop the watches held by nodes that are no longer in the view."""
         runs, ids = {member.identity for member in view.members}, {member.id for member in view.members}
         for target, watchers in list(self._watchers.items()):
             for watch, run in list(watchers.items()):

@@ -1,18 +1,18 @@
-"""Watches: who on this node wants to know when an actor has ended.
+"""The watches held by this node's actors and application code.
 
-A watch belongs to an actor, or to code of the application (`watching`). The watcher's node keeps it and sees
-that the node knows where the watched actor is (`watched`). When that one is lost, it asks whether the actor goes
-on elsewhere, and says so itself if not; when an actor moves, the watch follows it.
+The watcher's node registers each watch with the node of the watched actor, the *target* (`WatchedSide`). If the target
+moves, the watch follows. If its node is lost and it does not continue elsewhere, the watcher's node fires the watch.
 
-A watch follows its watcher, too. A spawned one has its watches noted with its row, and finds them where it is
-started again. Those of a keyed actor are handed to its new owner: by this node if it moves, by the witnesses of its
-will if this one is lost (`WatchHandover`). Two may hand the same watch on, and the actor may have begun to watch anew by then:
-there is one watch of each actor on each other one, and the notice that is given ends all that had begun before it. So
-a watch says in which view it has begun, and its owner in which view it has told. It is over when
-`on_terminated` has begun; a notice that still waits in a mailbox moves with the watch.
+A watch also follows its watcher. A spawned watcher restores its watches from its row. A keyed watcher's watches are
+handed to its new owner: by this node after a move, or by a backup if this node is lost (`WatchHandover`).
 
-A limited node may not watch others' actors. A watch whose watcher moves to one stays where it is, and is handed over
-when there is something to tell. Where a limited node is to tell, it is asked (`WatchedSide`).
+Two nodes may hand over the same watch, and the actor may have started a new watch by then. There is only one watch per
+watcher and target, and a notice ends all watches that began before it. To detect duplicates, a watch records the view
+in which it began, and the owner records the view of the last notice. A watch ends when `on_terminated` starts; a notice
+that is still in a mailbox moves with the watch.
+
+A limited node may not watch remote actors. If a watcher moves to one, the watch stays here and is handed over only
+once it has fired. A target on a limited node is polled.
 """
 
 from __future__ import annotations
@@ -40,33 +40,33 @@ if TYPE_CHECKING:
     from .lifecycle import Lifecycle
 
 AGAIN = 0.5
-"""Seconds until a node is told again that did not answer."""
+"""Seconds until an unanswered request is retried."""
 
 SOON = 0.02
-"""Seconds until an actor's keeper is asked again that says it were where it is not; twice as long each time."""
+"""The base delay, in seconds, after the leader has returned a stale location. It doubles with each retry."""
 
 DOUBTS = 8
-"""How often it is asked before the actor is taken to have ended."""
+"""The number of stale locations after which the target counts as ended."""
 
 TOLD_MAX = 10_000
-"""Notices that are remembered; who hands one of these watches on once more is told that it is over."""
+"""The number of delivered notices that are remembered, to ignore duplicate handovers of their watches."""
 
 Target = tuple[str, Any]
 
 
 @dataclass(slots=True, eq=False)
 class Watch:
-    """One watch of this node.
+    """One watch held on this node.
 
     Attributes:
-        ref: The actor that is watched.
-        notice: What to call with the reason, once; None if an actor watches.
-        watcher: That actor.
-        since: The number of the view in which it has begun.
-        host: The run of the node that is to tell; None while it is looked for.
-        seeking: What looks for it.
-        reason: Why the watched actor has ended, once that is known.
-        is_handed: Whether it is being handed to the watcher's new owner.
+        ref: The watched actor.
+        notice: The callback, called once with the reason; None if the watcher is an actor.
+        watcher: The watching actor; None for application code.
+        since: The number of the view in which the watch began.
+        host: The node incarnation that runs the target; None during the lookup.
+        seeking: The lookup task, while it runs.
+        reason: The reason why the target ended, once known.
+        is_handed: Whether a handover to the watcher's new owner is in progress.
     """
 
     ref: ActorRef
@@ -80,7 +80,7 @@ class Watch:
 
     @property
     def target(self) -> Target:
-        """Who is watched."""
+        """The class name and key of the watched actor."""
         return self.ref._type_name, self.ref._key
 
     @property
@@ -93,7 +93,7 @@ class WatcherSide:
     """The watches of one node."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
-        """Belong to one node."""
+        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
@@ -102,19 +102,19 @@ class WatcherSide:
         self._watches: dict[int, Watch] = {}
         self._by_watcher: dict[Target, dict[Target, int]] = {}
         self._told: dict[tuple[Target, Target], int] = {}
-        """In which view a keyed actor of this node was told of an end."""
+        """The view number of the last notice, by keyed watcher and target."""
         self._handing: set[asyncio.Task[Any]] = set()
         system.verbs["ended"] = self._on_ended
         system.verbs["rewatch"] = self._on_rewatch
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """Call `notice` once with the reason when the actor has ended; return what ends the watch."""
+        """Call `notice` once with the reason when an actor ends. Return a function that cancels the watch."""
         number = self._add(Watch(ref, notice))
         await self._begin(number)
         return lambda: self._forget(number)
 
     async def watch_for(self, cell: Cell, ref: Any) -> None:
-        """Call the actor's `on_terminated` when the one that it watches has ended; it may have moved by then."""
+        """Call the `on_terminated` of `cell`'s actor when `ref` ends, even if the watcher has moved by then."""
         target, watcher = require_ref(ref, "watch"), (cell.kind.name, cell.key)
         name, key, hint = target._type_name, target._key, target._node
         number = self._by_watcher.get(watcher, {}).get((name, key))
@@ -126,7 +126,7 @@ class WatcherSide:
             await self._lifecycle.notes.write(spawn_state)
 
     def resume(self, cell: Cell) -> None:
-        """A spawned actor is started again here: it watches whom it has watched."""
+        """Restore the watches of a spawned actor that restarts on this node."""
         assert cell.spawn_state is not None, "a keyed actor takes no notes"
         for (name, key), hint in (require_spawn_state(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
@@ -156,10 +156,10 @@ class WatcherSide:
     # ---- the node that is to tell ------------------------------------------------------------------
 
     async def _register(self, number: int, watch: Watch) -> None:
-        """Tell the node where the actor is; if it has ended, so has the watch.
+        """Register a watch with the target's node, or fire it if the target has ended.
 
         Raises:
-            CallError: If nobody hosts a keyed actor, or its owner does not answer.
+            CallError: If no member hosts a keyed target, or its owner does not reply.
         """
         name, key, hint = *watch.target, watch.ref._node
         last, doubts = "", 0
@@ -172,7 +172,7 @@ class WatcherSide:
             except CallError:
                 if hint is None:
                     raise
-                await self._host.wait_for_view(AGAIN)  # its keeper does not answer: it may be lost itself
+                await self._host.wait_for_view(AGAIN)  # the row's leader does not reply, and may be lost too
                 continue
             if where == last:
                 doubts += 1
@@ -200,7 +200,7 @@ class WatcherSide:
             last = where
 
     async def _listen(self, number: int, watch: Watch, host: Identity) -> None:
-        """Ask a limited node whether an actor has ended, for as long as it is the one that is to tell."""
+        """Poll a limited node for the end of a target, as long as the target is on that node."""
         while self._watches.get(number) is watch and watch.host == host and watch.reason is None:
             try:
                 reason = await self._system.call(host[0], "end_of", self._host.node_id, number)
@@ -216,7 +216,7 @@ class WatcherSide:
             await self._lifecycle.handover.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
 
     def _seek(self, watch: Watch, number: int) -> asyncio.Task[None]:
-        """Look for the node that is to tell, for as long as it takes."""
+        """Return the task that locates the target and registers the watch, starting it if necessary."""
         if watch.seeking is None:
             watch.seeking = self._host.background(self._find(number, watch))
         return watch.seeking
@@ -268,14 +268,14 @@ class WatcherSide:
             self._tell(number, watch, reason)
 
     def _tell(self, number: int, watch: Watch, reason: str) -> None:
-        """Put the notice into the watcher's mailbox; a keyed one is activated for it."""
+        """Put the notice into the watcher's mailbox, activating a keyed watcher if necessary."""
         assert watch.watcher is not None, "code is called at once"
         kinds = self._host.kinds
         kind, key = kinds.named(watch.watcher[0]), watch.watcher[1]
         cell = kind.cells.get(key)
         if cell is None:
             if is_spawned(key) or kinds.owner_or_none(kind, key) != self._host.node_id:
-                return  # it has ended; or the watch is handed over with the next view
+                return  # the watcher has ended, or the next view triggers a handover
             cell = self._host.activate(kind, key)
         hook = kind.hooks["on_terminated"]
 
@@ -287,7 +287,7 @@ class WatcherSide:
         cell.run_hook(replace(hook, function=on_terminated), watch.ref, reason)
 
     def _finish(self, cell: Cell, watch: Watch) -> None:
-        """The watcher is being told: nobody tells it again."""
+        """Record that a notice is being delivered, so it is not delivered again."""
         if cell.spawn_state is not None:
             if (watching := require_spawn_state(cell).watching) is not None:
                 watching.pop(watch.target, None)
@@ -295,20 +295,20 @@ class WatcherSide:
             return
         assert watch.watcher is not None, "code is called at once"
         told = watch.watcher, watch.target
-        self._told.pop(told, None)  # the latest stand last
+        self._told.pop(told, None)  # reinsert, so the oldest entry is first
         self._told[told] = self._view_number
         if len(self._told) > TOLD_MAX:
             del self._told[next(iter(self._told))]
 
     @staticmethod
     def is_notice(envelope: Envelope) -> bool:
-        """Whether what waits in a mailbox is a notice, which goes where its watch goes."""
+        """Return whether a message is a call of `on_terminated`, which moves with its watch."""
         return envelope[0].name == "on_terminated"
 
     # ---- watchers that go --------------------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
-        """An activation of this node has gone; a keyed watcher that is idle or moves watches on."""
+        """Drop the watches of a removed activation. A keyed watcher that goes idle or moves keeps its watches."""
         if cell.spawn_state is None and reason not in ("stopped", "ended"):
             return
         for number in list(self._by_watcher.get((cell.kind.name, cell.key), {}).values()):
@@ -318,7 +318,7 @@ class WatcherSide:
                 self._forget(number)
 
     def fenced(self) -> None:
-        """This run of the node is over: its actors' watches are others' business, and its code begins again."""
+        """Handle the end of this incarnation: drop actors' watches, and mark the others for registering again."""
         for number, watch in list(self._watches.items()):
             watch.host = None
             if watch.watcher is not None:
@@ -326,14 +326,14 @@ class WatcherSide:
         self._told.clear()
 
     def view_changed(self, view: View) -> None:
-        """Say what was lost with its node; follow what moved, and watchers that did."""
+        """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
         runs = {member.identity for member in view.members}
         kinds = self._host.kinds
         for number, watch in list(self._watches.items()):
             if watch.is_of_keyed and not watch.is_handed and not self._is_owned(watch):
                 self._hand_over(number, watch)
             if watch.seeking is not None or watch.reason is not None:
-                continue  # it is on its way
+                continue  # a lookup or a notice is already in progress
             name, key = watch.target
             is_keyed = watch.ref._node is None
             if watch.host not in runs:
@@ -352,10 +352,10 @@ class WatcherSide:
         return self._host.kinds.owner_or_none(self._host.kinds.named(watcher[0]), watcher[1])
 
     async def may_watch(self, node: str) -> bool:
-        """Return whether a watch can be handed to a member; a limited one may not watch.
+        """Return whether a watch can be handed to a member. A limited node may not watch.
 
         Raises:
-            CallError: If it has not shown its certificate yet, and does not answer.
+            CallError: If the member has not presented its certificate yet and does not reply.
         """
         return await self._registry.is_full(node)
 
@@ -366,7 +366,7 @@ class WatcherSide:
         task.add_done_callback(self._handing.discard)
 
     async def _hand(self, number: int, watch: Watch) -> None:
-        """Have the watcher's owner keep the watch."""
+        """Hand a watch to the watcher's owner, and retry until it is accepted or the watcher is local again."""
         assert watch.watcher is not None, "code stays where it is"
         host = None if watch.host is None else [*watch.host]
         parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
@@ -382,7 +382,7 @@ class WatcherSide:
                         self._forget(number)
                     continue
                 if owner is not None and reason is None and (me := asyncio.current_task()) is not None:
-                    self._handing.discard(me)  # if this node leaves, the witnesses have it
+                    self._handing.discard(me)  # do not delay leaving: the backups have the watch
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
             await self._host.wait_for_view(AGAIN)
@@ -399,15 +399,15 @@ class WatcherSide:
         since: int,
         reason: str | None,
     ) -> bool:
-        """Keep a watch whose watcher belongs here now; return True once the nodes that are to know it do.
+        """Take over a watch whose watcher has moved here. Return True once it is registered and backed up.
 
         Args:
-            watcher: The class and the key of the actor that watches.
-            target: Those of the one that it watches.
-            hint: Where that one was, if it is a spawned one.
-            host: The run of the node where it was last.
-            since: The number of the view in which the watch has begun.
-            reason: Why that one has ended, if it has.
+            watcher: The class name and key of the watching actor.
+            target: The class name and key of the watched actor.
+            hint: The node in the target's ref, if the target is spawned.
+            host: The node incarnation that last ran the target.
+            since: The number of the view in which the watch began.
+            reason: The reason why the target ended, if it has.
         """
         who, whom = (watcher[0], watcher[1]), (target[0], target[1])
         if since <= self._told.get((who, whom), -1):
@@ -429,14 +429,14 @@ class WatcherSide:
         return True
 
     def _is_lost(self, watch: Watch, host: Identity) -> bool:
-        """Whether a watched actor is not to be looked for elsewhere when that run of a node is over."""
+        """Return whether the target is a non-durable keyed actor whose `host` has left the view."""
         kinds = self._host.kinds
         member = kinds.members.get(host[0])
         is_over = member is None or member.identity != host
         return is_over and watch.ref._node is None and not kinds.named(watch.target[0]).is_durable
 
     async def handed_over(self, seconds: float) -> None:
-        """Wait until the watches of keyed actors are with others, for `seconds` at most: this node leaves."""
+        """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
         end = monotonic() + seconds
         while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, AGAIN))

@@ -1,4 +1,4 @@
-"""A small world of keepers and hosts, whose words may be lost, repeated and late."""
+"""A model cluster of registry leaders and hosts that can lose, duplicate and delay messages."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def view(number: int, *ids: str, leaving: str = "") -> View:
 
 @dataclass
 class World:
-    """Keepers and hosts; time stands still unless `pass_time` is called."""
+    """The model's leaders and hosts. Time advances only through `pass_time`."""
 
     ids: tuple[str, ...]
     rng: random.Random = field(default_factory=lambda: random.Random(1))
@@ -123,7 +123,7 @@ class World:
         self.do(node, keeper.begun(order.host, outcomes, self.now))
 
     def settle(self, rounds: int = 60) -> None:
-        """Let words travel until nothing is on its way, repeating what is lost."""
+        """Deliver messages, resending lost ones, until none is in flight."""
         for _ in range(rounds):
             self.deliver()
             if not self.wires:
@@ -133,7 +133,7 @@ class World:
                     self.do(node, self.keepers[node].flush())
 
     def calm(self) -> None:
-        """Let words travel until nobody has anything to say, for long enough that all was said again."""
+        """Deliver messages until the cluster has been quiet for long enough to cover all resends."""
         quiet = 0
         while quiet < 3:
             before = self.now
@@ -142,7 +142,7 @@ class World:
             quiet = quiet + 1 if is_quiet else 0
 
     def deliver(self) -> None:
-        """Let the words that are said travel, or be lost, or come later and again."""
+        """Deliver the messages in flight, some of which may be lost, delayed or duplicated."""
         for node in sorted(self.keepers):
             self.do(node, self.keepers[node].flush())
         wires, self.wires = self.wires, []

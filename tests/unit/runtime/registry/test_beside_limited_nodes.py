@@ -1,4 +1,4 @@
-"""What members do goes on beside limited nodes: nothing falls to one that others take no word from."""
+"""Spawning and watching work in a cluster with limited nodes, which are given no role in the registry."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ class Job(Actor):
 
 
 class Guest(Actor):
-    """Watches others of its class, and marks how they have ended."""
+    """Watches other actors of its class and records why they ended."""
 
     async def come(self) -> None:
-        """Be there."""
+        """Activate the actor."""
 
     async def look(self, key: str) -> None:
         await self.context.watch(self.context.ref(Guest, key))
@@ -63,7 +63,7 @@ async def a_node(cluster: str, *seeds: Node, secret: Path | None = None, **optio
 
 
 async def spawned(node: Node, name: str) -> list[int]:
-    """Return what actors say that the node spawns."""
+    """Spawn actors from a node and return their replies."""
 
     async def one(number: int) -> int:
         return await (await node.spawn(props(Job, number), name=f"{name}{number}")).say()
@@ -129,7 +129,7 @@ async def test_watches_go_on_where_a_limited_node_has_the_watcher_or_the_watched
 
 
 async def a_pair(node: Node, watcher_at: Node, target_at: Node) -> int:
-    """Return the number of a watcher and of whom it watches, each on its node."""
+    """Return the keys of a watcher and its target, each owned by the given node."""
     for number in range(24):
         at = [(await node.locate(node.ref(Guest, f"{role}{number}"))).id for role in "wt"]
         if at == [watcher_at.id, target_at.id]:
@@ -152,7 +152,7 @@ async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
 
 
 def test_a_keeper_that_turns_out_to_be_limited_is_not_waited_for() -> None:
-    """Where nobody is known to have the secret, certificates tell; what waited for that member goes on."""
+    """If no member is known to have the secret, certificates decide, and writes stop waiting for a limited node."""
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
     copies = Replicas("a")

@@ -1,4 +1,4 @@
-"""A member whose loop stands still keeps its copies out of date; who spawns is told so in time. In virtual time."""
+"""A spawn times out with a clear error if a replica's event loop is blocked. In virtual time."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _started() -> None:
 
 
 def keepers(c: Cluster) -> list[ClusterNode]:
-    """Return who keeps the row of the worker, its leader first."""
+    """Return the nodes that replicate the worker's row, leader first."""
     ids = c.node(0).node._parts.registry.keepers(partition_of_path("/worker"))
     return [next(node for node in c.running if node.id == node_id) for node_id in ids]
 

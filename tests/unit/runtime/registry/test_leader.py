@@ -1,4 +1,4 @@
-"""What a keeper decides: members of a small world, whose words may be lost, repeated and late."""
+"""`Leader` and `Replicas` in a model cluster that loses, duplicates and delays messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a supervisor decides, a rule at a time. `tests/properties/test_family.py` mixes them."""
+"""The supervision rules of `Children`, one at a time. The property tests combine them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PLAIN = Backoff(first=1.0, factor=2.0, limit=8.0, jitter=0.0)
 
 
 def family(strategy: Strategy, *children: str, restart: Restart = PERMANENT, is_root: bool = False) -> Children:
-    """Return a family whose children are up since 0 s."""
+    """Return a `Children` whose children have been up since time 0."""
     made = Children(strategy, random.Random(5), is_root=is_root)
     for child in children:
         made.add(child, restart)
@@ -343,7 +343,7 @@ def test_a_child_that_is_away_is_not_taken_along_and_not_waited_for() -> None:
 
 
 def found(strategy: Strategy, *children: str) -> Children:
-    """Return the family of a supervisor that begins, and has found children that it believes to be up."""
+    """Return the `Children` of a starting supervisor that assumes its inherited children are up."""
     one = Children(strategy, random.Random(5), declares=True)
     for child in children:
         one.add(child, PERMANENT, is_up=True)

@@ -1,4 +1,4 @@
-"""What actors need and do not have for a while ends none of them: a database, a node with their labels."""
+"""Actors survive the temporary absence of a dependency, such as a database or a node with their labels."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ AWAY = 30.0
 
 
 class Database:
-    """Is away, or is not."""
+    """A dependency that tests switch on and off."""
 
     is_away = False
 
 
 class Client(Actor):
-    """Needs the database to begin, and in each of its turns."""
+    """Needs the database at its start and in every turn."""
 
     async def on_start(self) -> None:
         self._connect()
@@ -40,14 +40,14 @@ class Client(Actor):
 
 
 class Clients(Supervisor, supervision=OneForAll(max_restarts=2, within=10.0)):
-    """Gives up soon."""
+    """A supervisor with a low restart limit."""
 
     def children(self) -> Sequence[ChildSpec]:
         return [ChildSpec(props(Client), name=name) for name in "ab"]
 
 
 class Application(Supervisor, supervision=OneForAll(max_restarts=2, within=10.0)):
-    """Gives up soon, too."""
+    """The top supervisor, also with a low restart limit."""
 
     def children(self) -> Sequence[ChildSpec]:
         return [ChildSpec(props(Clients), name="clients"), ChildSpec(props(Client), name="c")]

@@ -1,4 +1,4 @@
-"""A keyed actor's watches outlive any two nodes: its own, and whichever is lost with it. In virtual time."""
+"""A keyed actor's watches survive the loss of its node together with any other node. In virtual time."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ class Hunter(Actor, idle_after=None):
 
 
 class Faithful(Hunter):
-    """Watches whom it is named after whenever it starts, as one does that keeps nothing."""
+    """Watches the actor that its key names at every start, as a stateless watcher would."""
 
     async def on_start(self) -> None:
         await self.context.watch(self.context.ref(Quarry, self.context.key))
 
 
 def owned(c: Cluster, cls: type[Actor], node: ClusterNode) -> list[Any]:
-    """Return refs of that class that belong to a node."""
+    """Return refs of the given class that a node owns."""
     return [ref for ref in (c.ref(cls, key) for key in range(1000)) if c.owner(ref) is node]
 
 
@@ -58,7 +58,7 @@ async def spawned(c: Cluster, node: ClusterNode, restart: Restart) -> Any:
 
 
 async def lose(c: Cluster, *nodes: ClusterNode) -> None:
-    """Have nodes be lost at the same moment."""
+    """Make the cluster lose several nodes at once."""
     await asyncio.gather(*(c.kill(node) for node in nodes))
     await c.settled()
 
@@ -161,7 +161,7 @@ async def test_a_watch_that_was_told_is_not_handed_on() -> None:
 
 @simulated
 async def test_what_two_hand_on_is_told_once() -> None:
-    """The second comes when the notice was given already, and nothing else remembers the watch."""
+    """The second handover arrives after the notice was delivered and all records of the watch are gone."""
     async with cluster(5) as c:
         quarry = await spawned(c, c.node(1), TEMPORARY)
         hunter = owned(c, Hunter, c.node(2))[0]

@@ -1,7 +1,7 @@
-"""A dependency that is away for half a minute ends no permanent actor: the defaults' arithmetic, in virtual time.
+"""With the default strategy, permanent actors survive a 30-second outage of a dependency. In virtual time.
 
-Trees of families, as the runtime keeps them: a supervisor that escalates fails, is started again by
-the one above it, and the cluster's root has the last word.
+The model is a tree of `Children`, as in the runtime: a supervisor that escalates is restarted by its parent, up to
+the cluster's root.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AWAY = 30.0
 
 
 class World:
-    """Virtual time, and what is due when."""
+    """A virtual clock with scheduled callbacks."""
 
     def __init__(self, seed: int) -> None:
         self.now = 0.0
@@ -42,7 +42,7 @@ class World:
 
 
 class Person:
-    """An actor of the tree; one without children needs the dependency to start."""
+    """An actor in the tree. A leaf needs the dependency to start."""
 
     def __init__(self, world: World, name: str, strategy: Strategy, children: list[Person], above: Children) -> None:
         self.world, self.name, self.children, self.above = world, name, children, above
@@ -74,7 +74,7 @@ class Person:
         self.take(self.family.close(is_final=False))
 
     def tell(self, directives: list[Directive]) -> None:
-        """Have the supervisor do what its family has decided."""
+        """Execute the directives of this supervisor's `Children`."""
         self.supervisor.take(directives)
 
     supervisor: Person
@@ -98,7 +98,7 @@ class Person:
 
 
 def grown(world: World, strategy: Strategy, depth: int, width: int) -> tuple[Person, list[Person]]:
-    """Return the root, and the leaves of one tree of the defaults below it."""
+    """Build a tree with the default strategy, and return its root and leaves."""
     leaves: list[Person] = []
     root = Person(world, "root", OneForOne(), [], Children(OneForOne(), world.rng))
     root.family = Children(OneForOne(), world.rng, is_root=True)
@@ -134,7 +134,7 @@ def test_nobody_has_ended_when_the_dependency_is_back(strategy: Strategy, depth:
 
 
 def test_the_defaults_give_up_on_a_supervisor_after_three_seconds_and_on_its_tree_never() -> None:
-    """1 + 5 starts, 0.1 + 0.2 + 0.4 + 0.8 + 1.6 s apart and up to a fifth more or less; then the next above."""
+    """A supervisor escalates after 1 + 5 starts, which are 0.1, 0.2, 0.4, 0.8 and 1.6 s apart, with 20% jitter."""
     world = World(0)
     root, (leaf,) = grown(world, OneForOne(), depth=0, width=1)
     world.run_until(AWAY)

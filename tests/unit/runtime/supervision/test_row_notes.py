@@ -1,4 +1,4 @@
-"""What a supervisor has stopped for good stays so, also when it is lost with its node at once. In virtual time."""
+"""A permanently stopped child stays stopped, even if its supervisor is lost right afterwards. In virtual time."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Tree(Supervisor):
 
 
 async def the_tree(c: Cluster) -> Any:
-    """Start it, or find it where it is by now."""
+    """Start the supervision tree, or find the running one."""
     return await c.running[0].spawn(props(Tree), name="tree")
 
 
@@ -41,7 +41,7 @@ async def stop_child(node: Node, name: str) -> bool:
 
 
 def node_of(c: Cluster, ref: Any) -> ClusterNode:
-    """Where a spawned actor runs."""
+    """Return the node that runs a spawned actor."""
     kind, key = ref._type_name, ref._key
     return next(node for node in c.running if key in node.node._host.kinds.named(kind).cells)
 

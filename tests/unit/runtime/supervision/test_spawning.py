@@ -1,4 +1,4 @@
-"""Spawned actors: how they begin, are found again, are started again, and end."""
+"""Starting, finding, restarting and stopping spawned actors."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ class Gpu(Actor, placement=Labels(gpu="1")):
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
 async def quick(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
-    """A place where the cluster's root starts again quickly."""
+    """A test environment in which the root restarts actors quickly."""
     async with a_place(request.param, root=QUICK) as found:
         yield found
 

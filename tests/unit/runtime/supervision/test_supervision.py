@@ -1,4 +1,4 @@
-"""Supervision at work: strategies, escalation and supervisors on real nodes."""
+"""Strategies, escalation and supervisors on real nodes."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class Part(Actor):
 
 
 class Boss(Part, supervision=OneForAll(max_restarts=2, within=60.0, backoff=FAST)):
-    """An actor that is no supervisor by trade, and has children all the same."""
+    """An actor that has children but is not a `Supervisor`."""
 
     async def hire(self, name: str, restart: Restart = PERMANENT) -> Any:
         return await self.context.spawn(props(Part, name), name=name, restart=restart)
@@ -140,7 +140,7 @@ class Inner(Supervisor, supervision=OneForAll(max_restarts=1, within=60.0, backo
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
 async def quick(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
-    """A place where the cluster's root starts again quickly."""
+    """A test environment in which the root restarts actors quickly."""
     async with a_place(request.param, root=OneForOne(backoff=FAST)) as found:
         yield found
 
@@ -150,7 +150,7 @@ def parts(*names: str, restart: Restart = PERMANENT) -> None:
 
 
 async def seen(*expected: str) -> None:
-    """Wait until the actors have done all that was expected, and see that they did nothing else."""
+    """Wait for the expected events, and check that there were no others."""
     try:
         await eventually(lambda: len(gates.seen) >= len(expected))
     finally:
@@ -158,7 +158,7 @@ async def seen(*expected: str) -> None:
 
 
 async def started(place: Place, cls: type[App], *names: str) -> tuple[App, list[Part]]:
-    """Start a supervisor with its children; return the refs, with what happened until then forgotten."""
+    """Start a supervisor with its children, clear the recorded events, and return the refs."""
     parts(*names)
     app = await place.node.supervise(cls, name="app")
     await seen("start app", *(f"start {name}" for name in names))
@@ -589,7 +589,7 @@ async def test_nobody_waits_for_a_child_whose_node_has_left_and_that_fits_on_no_
 
 
 async def test_a_child_is_left_running_when_the_node_of_its_parent_is_lost() -> None:
-    """The root stands in for the parent; a keyed parent that is activated anew adopts those with names."""
+    """The root supervises the orphans. A reactivated keyed parent adopts its named children."""
     cluster = new_cluster()
     config = NodeConfig(drain_timeout=0.5, root=OneForOne(backoff=FAST))
     async with Node(cluster=cluster, discovery=[], config=config, labels={"at": "b"}) as b:
@@ -627,7 +627,7 @@ class Placer(Actor, supervision=OneForOne(backoff=FAST)):
 
 
 async def crash(node: Node) -> None:
-    """End a node as a kill would, as far as one process can: its actors do not get to say goodbye."""
+    """Imitate a kill within this process: end a node without stopping its actors gracefully."""
     await node._membership.stop()  # pyright: ignore[reportPrivateUsage]
     await node._parts.peers.stop()  # pyright: ignore[reportPrivateUsage]
     await node._host.stop_background()  # pyright: ignore[reportPrivateUsage]

@@ -1,4 +1,4 @@
-"""Supervision while nodes are killed in the middle of it: each actor is there once, afterwards. In virtual time."""
+"""After nodes are killed during restarts, each supervised actor runs exactly once. In virtual time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Worker(Actor):
 
 
 class Team(Supervisor, supervision=OneForAll(max_restarts=20)):
-    """Three workers, each where it is put."""
+    """Supervises three workers with given placements."""
 
     def __init__(self, places: list[Any]) -> None:
         self._places = places
@@ -42,15 +42,15 @@ class Team(Supervisor, supervision=OneForAll(max_restarts=20)):
 
 
 class Each(Team, supervision=OneForOne(max_restarts=20)):
-    """One whose members are restarted each for itself."""
+    """A team whose workers restart independently."""
 
 
 class Row(Team, supervision=RestForOne(max_restarts=20)):
-    """One whose members are restarted with those before them."""
+    """A team whose workers also restart when an earlier sibling fails."""
 
 
 class Dawdler(Worker):
-    """Takes its time to stop."""
+    """A worker that stops slowly."""
 
     async def on_stop(self, reason: str) -> None:
         await asyncio.sleep(0.02)
@@ -71,7 +71,7 @@ class Parent(Actor, supervision=OneForAll(max_restarts=20)):
 
 
 class Club(Actor, supervision=OneForAll(max_restarts=20)):
-    """Has a key, and nobody starts it again before it is wanted."""
+    """A keyed parent, which is reactivated only on demand."""
 
     async def meet(self, places: list[Any]) -> list[Any]:
         named = zip("abc", places, strict=True)
@@ -97,7 +97,7 @@ FIRM = ["/f", "/f/first", "/f/last", "/f/team", "/f/team/a", "/f/team/b", "/f/te
 
 
 def anchor(c: Cluster, node: ClusterNode) -> Any:
-    """Return an actor that belongs to a node."""
+    """Return an actor that is bound to the given node."""
     return next(ref for ref in (c.ref(Anchor, key) for key in range(1000)) if c.owner(ref) is node)
 
 
@@ -114,7 +114,7 @@ def up(c: Cluster) -> list[str]:
 
 
 async def appear(c: Cluster, paths: Sequence[str]) -> None:
-    """Wait until these are up, once each."""
+    """Wait until each of these actors is up exactly once."""
     try:
         await c.until(lambda: up(c) == sorted(paths), 40, f"{paths}")
     except AssertionError as error:
@@ -123,7 +123,7 @@ async def appear(c: Cluster, paths: Sequence[str]) -> None:
 
 
 async def stays(c: Cluster, *paths: str) -> None:
-    """Wait until these are up, once each, and look whether that stays so: a question is given up after 10 s."""
+    """Wait until each actor is up exactly once, and check again later: registry requests are retried after 10 s."""
     await appear(c, paths)
     await asyncio.sleep(12)
     assert up(c) == sorted(paths)
@@ -131,7 +131,7 @@ async def stays(c: Cluster, *paths: str) -> None:
 
 @asynccontextmanager
 async def on_fire(count: int) -> AsyncIterator[Cluster]:
-    """Start a cluster that burns down in the end: leaving in order takes long, and is looked at elsewhere."""
+    """Start a cluster and kill it at the end. A graceful leave is slow, and other tests cover it."""
     async with cluster(count) as c:
         yield c
         for node in c.running:
@@ -139,7 +139,7 @@ async def on_fire(count: int) -> AsyncIterator[Cluster]:
 
 
 def activations(c: Cluster) -> dict[str, tuple[int, str]]:
-    """Return the epoch of each spawned actor, and what its last failure was, by its path."""
+    """Return the epoch and last failure of each spawned actor, by path."""
     cells = [cell for node in c.running for cell in node.node._host.cells()]
     return {cell.key[1]: (cell.epoch, require_spawn_state(cell).why) for cell in cells if cell.spawn_state is not None}
 
@@ -149,7 +149,7 @@ MOMENTS = [*(number / 2000 for number in range(12)), 0.01, 0.03, 0.06, 0.12]
 
 
 async def later(message: Any, moment: float) -> None:
-    """Tell a message so long before the last moment."""
+    """Send a message at the given offset before the last moment."""
     await asyncio.sleep(max(MOMENTS) - moment)
     await tell(message)
 
@@ -165,7 +165,7 @@ TOGETHER = {Team: ["abc", "abc", "abc"], Row: ["abc", "bc", "c"], Each: ["a", "b
 @pytest.mark.parametrize("cls", TOGETHER)
 @simulated
 async def test_nodes_are_killed_at_any_moment_of_a_restart(cls: Any) -> None:
-    """A team for each moment and place; `a`, `b` and `c` fail by turns."""
+    """There is one team for each timing and placement; `a`, `b` and `c` take turns to fail."""
     async with on_fire(6) as c:
         teams: list[tuple[str, int, bool, float, Any]] = []
 
@@ -284,7 +284,7 @@ LEAVING = [number / 1000 for number in range(0, 120, 2)]
 @pytest.mark.parametrize("top", [1, 2])
 @simulated
 async def test_a_node_leaves_at_any_moment_of_a_restart(top: int, cls: Any) -> None:
-    """Two of the three children are on it, and one of these fails; their supervisor is on it, or on another."""
+    """The leaving node has two of three children, one of which fails. The supervisor is local or remote."""
     async with on_fire(4) as c:
         places, at = near(c, 1, 1, 3), Near(anchor(c, c.node(top)))
 
@@ -327,7 +327,7 @@ async def test_who_is_stopped_while_its_node_leaves_stays_so() -> None:
 
 @simulated
 async def test_what_waits_for_an_actor_goes_with_it_when_its_node_leaves() -> None:
-    """A supervisor answers once its children are up, and some are told to go on elsewhere before that."""
+    """A supervisor replies only once its children are up, and some supervisors have to move before then."""
     async with on_fire(4) as c:
         places, at = near(c, 1, 2, 3), Near(anchor(c, c.node(1)))
 

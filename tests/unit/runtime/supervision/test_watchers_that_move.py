@@ -1,4 +1,4 @@
-"""A watch goes with its watcher: exactly one notice, whoever moved or was lost in between. In virtual time."""
+"""A watch follows its watcher and fires exactly once, whichever actor moves or is lost. In virtual time."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Sleepy(Hunter, idle_after=0.2):
 
 
 def near(c: Cluster, node: ClusterNode) -> Near:
-    """Where `node` is, as long as it is there."""
+    """Return a placement on `node` that applies while the node is a member."""
     anchors = (c.ref(Anchor, key) for key in range(1000))
     return Near(next(anchor for anchor in anchors if c.owner(anchor) is node))
 

@@ -1,4 +1,4 @@
-"""Watches across nodes: exactly one notice, also when what is watched has moved or was lost."""
+"""A watch across nodes fires exactly once, even if the target has moved or was lost."""
 
 from __future__ import annotations
 
