@@ -1,1 +1,1 @@
-"""This node and one peer: what is sent, what is heard, and who may say what."""
+"""Links between this node and its peers: handshakes, sending and receiving frames, and authorization."""

@@ -1,18 +1,17 @@
-"""The guard: who may send what to this node's actors.
+"""Authorization of messages to this node's actors.
 
-Three rules, each of which can refuse with `NotAllowed`, before a message's arguments are decoded if
-it is a client's, and before its actor is activated:
+Three rules can refuse a message with `NotAllowed`. They run before the actor is activated, and before a client's
+arguments are decoded:
 
-    exposure     clients reach handlers that the class, or `@handler(expose=True)`, opens (at the owner)
-    allow        a credential's patterns of ``Class.method``: a client's at its gateway, a limited
+    exposure     clients reach only handlers that the class or `@handler(expose=True)` exposes (checked at the owner)
+    allow        a credential's ``Class.method`` patterns: a client's are checked at its gateway, a limited
                  node's wherever its messages arrive
-    authorize    the hook of `Node(authorize=…)`: sees every message that comes from outside of this node
+    authorize    the `Node(authorize=…)` hook, which sees every message from outside this node
 
-Between nodes without limits, and without a hook, there is nothing to ask, and nothing is: the links
-of others get a *sieve*, through which their frames pass one by one. A limited node is a member, and
-the application's code runs there, but whoever takes it over gets no further than its patterns: it may
-not answer calls that were not made to it, speak for other nodes or for clients, spawn or stop anything,
-nor send classes or pickles.
+A link between unlimited nodes without a hook is not checked at all. Every other link gets a frame filter.
+
+A limited node is a member and runs application code, but a compromised one is confined to its patterns. It cannot reply
+to calls made to other nodes, act for other nodes or clients, spawn or stop actors, or send classes or pickles.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _ANSWERS = frozenset({wire.REPLY, wire.ERROR, wire.ITEM, wire.END, wire.MOVED})
 
 @dataclass(frozen=True, slots=True)
 class ActorName:
-    """Which actor a message is for.
+    """The actor to which a message is addressed.
 
     Attributes:
         class_name: The class's name on the wire, such as ``shop.carts:Cart``.
@@ -54,42 +53,41 @@ class ActorName:
     key: Any
 
     def __str__(self) -> str:
-        """Return the actor's name for people."""
+        """Return the actor's display name."""
         return display(self.class_name, self.key)
 
 
 class Authorize(Protocol):
-    """The hook of a node: ``Node(authorize=…)``.
+    """The signature of the ``Node(authorize=…)`` hook.
 
-    It is called in the node's event loop for each message from outside of the node, so it must be quick:
-    look things up, do not ask anybody.
+    The hook runs on the node's event loop for each message from outside the node. It must be fast and must not do I/O.
     """
 
     def __call__(self, caller: Identity, actor: ActorName, method: str, /) -> bool | str:
-        """Return True to allow a message; False, or a reason for people, refuses.
+        """Return True to allow a message, and False or a readable reason to refuse it.
 
-        Anything else than True refuses, an exception too.
+        Any other return value, or an exception, also refuses the message.
         """
         ...
 
 
 class Guard:
-    """The rules of one node."""
+    """Applies one node's authorization rules."""
 
     def __init__(self, node_id: str, cluster: str, authorize: Authorize | None) -> None:
-        """Ask the hook `authorize`, if there is one."""
+        """Create a guard that consults the `authorize` hook, if given."""
         self.refused = 0
         self._cluster = cluster
         self._authorize = authorize
         self.review: Review | None = None
-        """Asks again about what other nodes have under way here, once one is connected."""
+        """Re-authorizes the pending calls of other nodes. Created when the first peer connects."""
         self._log = get_logger("ringcast").bind(node=node_id)
 
     def check(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
-        """Refuse what the caller's credential or the hook does not allow.
+        """Check a message against the caller's credential and the hook.
 
         Raises:
-            NotAllowed: Saying which rule it is.
+            NotAllowed: If either refuses it. The error names the rule.
         """
         check_allowed(caller, class_name, method)
         if self._authorize is None:
@@ -108,12 +106,12 @@ class Guard:
             raise NotAllowed(f"{actor}.{method}: authorize refused {caller.role} {caller.name}{reason}")
 
     def sieve(self, link: Link, seals: Seals) -> Sieve | None:
-        """Return what the frames of a link that came up have to pass; None if nothing is to be asked."""
+        """Return the frame filter for a newly connected link, or None if the link needs no checks."""
         caller = link.identity
-        if caller is None:  # without TLS a peer is who it says
+        if caller is None:  # without TLS, the id that the peer claims is trusted
             caller = Identity(NODE, self._cluster, link.peer, b"")
         if self._authorize is not None and self.review is None:
-            from .revocation import Review, look_at_calls_of_nodes  # not at the top: it asks a guard
+            from .revocation import Review, look_at_calls_of_nodes  # imported late to avoid an import cycle
 
             host = link.router.host
             self.review = Review(host, partial(look_at_calls_of_nodes, host, self, self._cluster))
@@ -123,10 +121,10 @@ class Guard:
 
 
 def check_allowed(caller: Identity, class_name: str, method: str) -> None:
-    """Refuse what the patterns in the caller's certificate leave out.
+    """Check a message against the patterns in the caller's certificate.
 
     Raises:
-        NotAllowed: Naming them.
+        NotAllowed: If no pattern matches. The error lists the patterns.
     """
     if not caller.may(class_name, method):
         patterns = ", ".join(caller.allow or ()) or "nothing"
@@ -136,24 +134,24 @@ def check_allowed(caller: Identity, class_name: str, method: str) -> None:
 
 
 def short_name(class_name: str) -> str:
-    """Return a class's name as patterns may have it: ``Cart`` of ``shop.carts:Cart``."""
+    """Return the short class name that patterns may use: ``Cart`` for ``shop.carts:Cart``."""
     return last_part(class_name)
 
 
 class Asked:
-    """The sieve of a member's link where there is a hook: each message is asked about."""
+    """The frame filter that passes each message from a member to the `authorize` hook."""
 
     def __init__(self, guard: Guard, link: Link, caller: Identity, seals: Seals) -> None:
-        """Judge what `caller` sends over `link`."""
+        """Filter the frames that `caller` sends over `link`."""
         self._guard = guard
         self._link = link
         self._caller = caller
         self._seals = seals
 
     def passing(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
-        """Yield the frames that are allowed; answer the others.
+        """Yield the allowed frames, and reply to the others with an error.
 
-        One at a time: whether a frame could be decoded is known until the next one is.
+        Frames are handled lazily, because `codec.failure` describes only the frame decoded last.
         """
         codec = self._link.codec
         for frame in frames:
@@ -166,7 +164,7 @@ class Asked:
                 codec.take_failure()
 
     def _may_fail(self, frame: list[Any]) -> bool:
-        """Return whether the link is to deal with a frame of which a value could not be decoded."""
+        """Return whether a frame with an undecodable value should be passed on to the link."""
         return True
 
     def _is_allowed(self, frame: list[Any]) -> bool:
@@ -190,7 +188,7 @@ class Asked:
             self._guard.review.begin()
 
     def _refuse(self, frame: list[Any], error: NotAllowed) -> None:
-        """Give back the message's credit, and say why it was refused."""
+        """Return the message's credit to the peer, and send it the error."""
         link, code = self._link, frame[0]
         self._guard.refused += 1
         if code == wire.FOR_CLIENT:
@@ -208,13 +206,13 @@ class Asked:
 
 
 class Limited(Asked):
-    """The sieve of a link to a limited node."""
+    """The frame filter for a link to a limited node."""
 
     def _may_fail(self, frame: list[Any]) -> bool:
         return frame[0] not in _ANSWERS or self._is_asked(frame)
 
     def _is_asked(self, frame: list[Any]) -> bool:
-        """Return whether an answer is one to a call that was made to this node."""
+        """Return whether a reply frame belongs to a call that was sent to this peer."""
         call = self._link.router.calls.get(frame[1])
         return call is not None and call.link is self._link
 
@@ -227,7 +225,7 @@ class Limited(Asked):
             return False
         if code == wire.DEFINE and frame[5] is not None:
             raise CodecError(f"{self._whose} is limited, and sent a class by value")
-        if code == wire.FOR_CLIENT:  # whom it names could be anybody
+        if code == wire.FOR_CLIENT:  # a limited node could name any client
             self._refuse(
                 frame, NotAllowed(f"{self._whose} is limited: it may not call for clients, who can dial others")
             )
@@ -237,7 +235,7 @@ class Limited(Asked):
             if meta[4] not in (None, link.peer):
                 link.log.warning("a limited node sent a call on for another node, which it may not")
                 return False
-            if meta[6] is not None:  # its idempotency keys are its own: it gets no reply that one of others remembers
+            if meta[6] is not None:  # prefix its idempotency keys, so it cannot read replies cached for other callers
                 meta[6] = f"node {self._caller.name}: {meta[6]}"
         return super()._is_allowed(frame)
 

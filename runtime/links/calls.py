@@ -1,8 +1,7 @@
-"""Calls that wait for their answers, and the parcels in which messages to peers are sent.
+"""Pending calls and packed outgoing messages.
 
-A `Call` is an ask or a stream of this node. Its number is unique here, so the answer may come from
-any peer, after the call was forwarded, say. A `Parcel` is a message that waits to be sent, or may
-have to be sent again.
+A `Call` is an ask or a stream made by this node. Its number is unique on this node, so the reply may come from any
+peer, for example after forwarding. A `Parcel` is a packed message that is queued or may have to be resent.
 """
 
 from __future__ import annotations
@@ -22,30 +21,30 @@ if TYPE_CHECKING:
     from .route import Route
 
 SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
-"""Types that pass as they are between actors of one node."""
+"""Immutable types, which are passed between actors of one node without copying."""
 
 PLAIN = frozenset({int, str, float, bool, type(None), dict, list, tuple})
-"""Types that are packed into the frame itself; anything else may be, or hold, a large buffer."""
+"""Types that are packed inline in the frame. Any other type may be, or contain, a large buffer."""
 
 
 class Reader(Protocol):
-    """Who reads the answers of a stream."""
+    """The consumer of a streamed reply."""
 
     def feed(self, item: Any) -> None:
-        """Take an item that has arrived."""
+        """Buffer a received item."""
         ...
 
     def end(self) -> None:
-        """End, after the items that have arrived."""
+        """End the stream after the buffered items."""
         ...
 
     def fail(self, error: BaseException) -> None:
-        """Raise `error` at the reader, after the items that have arrived."""
+        """Raise `error` in the consumer after the buffered items."""
         ...
 
 
 class Parcel:
-    """A packed message: what is sent, or waits in a route to be sent."""
+    """A packed message that is being sent or is queued in a route."""
 
     __slots__ = ("buffers", "frame", "is_again", "is_nested", "is_sent", "limit", "message", "number", "taken")
 
@@ -57,7 +56,7 @@ class Parcel:
         buffers: list[memoryview] | None,
         taken: asyncio.Future[None] | None,
     ) -> None:
-        """Keep the frame; `taken` is resolved for a teller when it has been sent."""
+        """Wrap a frame. For a tell, `taken` is resolved once the frame is sent."""
         self.message = message
         self.number = number
         self.frame = frame
@@ -65,88 +64,88 @@ class Parcel:
         self.taken = taken
         self.is_sent = False
         self.is_again = False
-        """Whether it was sent before: then the handler may have run."""
+        """Whether this is a resend, in which case the handler may already have run."""
         self.limit: float | None = None
-        """Seconds that the call was given; None if as many as its method's calls are given."""
+        """The call's timeout in seconds, or None for the handler's default."""
         self.is_nested = False
-        """Whether a running turn sends it: then it is not held back."""
+        """Whether a running turn sent the message. Such messages are exempt from link backpressure."""
 
     @property
     def size(self) -> int:
-        """Bytes, the buffers beside the frame included."""
+        """The size in bytes, including out-of-band buffers."""
         return len(self.frame) + sum(buffer.nbytes for buffer in self.buffers or ())
 
     @property
     def is_large(self) -> bool:
-        """Whether it travels in pieces."""
+        """Whether the message is sent in pieces."""
         return len(self.frame) >= PIECE_BYTES or bool(self.buffers)
 
 
 class Call(asyncio.Future[Any]):
-    """An ask or a stream that waits for its answer: the future that the caller awaits."""
+    """The future that the caller of an ask awaits. Also tracks an open stream."""
 
     __slots__ = ("deadline", "link", "message", "number", "parcel", "route")
 
     number: int
     deadline: float
-    """Monotonic seconds; inf for a stream, whose reader keeps the limits."""
+    """In monotonic seconds. Infinite for a stream, whose reader applies the timeout."""
     route: Route
     message: Message
     link: Link | None
-    """On whom the answer depends; None for this node."""
+    """The link on which the reply is expected, or None for a local call."""
     parcel: Parcel | bytes | None
     """The packed message, or its frame, for a call to a peer."""
 
     @property
     def is_waiting(self) -> bool:
-        """Whether its message still waits to be sent: then the handler has certainly not run."""
+        """Whether the message is still queued, so the handler has certainly not run."""
         return type(self.parcel) is Parcel and not self.parcel.is_sent
 
     @property
     def is_answered(self) -> bool:
-        """Whether it is done, and what it got is what a handler returned or raised."""
+        """Whether the call completed with a value or an exception from the handler."""
         return self.done() and not self.cancelled() and not isinstance(self.exception(), CallError)
 
     @property
     def accepted(self) -> asyncio.Future[None] | None:
-        """What to resolve when its message finds room on this node, if somebody waits for that."""
+        """The future, if any, to resolve when a local mailbox accepts the message."""
         return None
 
     def fail(self, error: BaseException) -> None:
-        """Give the caller an error."""
+        """Raise `error` in the caller."""
         if not self.done():
             self.set_exception(error)
-            self.exception()  # whoever abandoned it need not be warned
+            self.exception()  # avoids "exception was never retrieved" for an abandoned call
 
     def refuse(self, wire: list[Any], link: Link | None) -> None:
-        """Give the caller an error as it stands on the wire; `link` is where it came from, None for here."""
+        """Fail the call with an error in wire format. `link` is its source, or None for this node."""
         assert link is not None, "errors of this node come as themselves, but for calls of clients"
         self.fail(link.incoming.blamed(self, error_from_wire(wire, link.codec)))
 
     def reader(self) -> Reader | None:
-        """Return who reads the answers of a stream, if somebody still does."""
+        """Return the stream's consumer, or None if there is none."""
         return None
 
 
 class StreamCall(Call):
-    """A stream that is open here: a call whose answers are many."""
+    """A call whose reply is a stream of items."""
 
     __slots__ = ("stream",)
 
     stream: weakref.ref[Reader]
 
     def fail(self, error: BaseException) -> None:
-        """Give the reader an error."""
+        """Raise `error` in the stream's consumer."""
         if (stream := self.stream()) is not None:
             stream.fail(error)
 
     def reader(self) -> Reader | None:
-        """Return who reads."""
+        """Return the stream's consumer, unless it was garbage-collected."""
         return self.stream()
 
 
 def unencodable(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:
-    """Return what a caller gets whose reply cannot travel; whom it had asked is filled in at its node."""
+    """Return the error for a reply that cannot be encoded or decoded. The caller's node fills in a missing actor."""
     whom = "the handler" if actor is None else f"{actor}.{method}"
     failure = CallError(
         f"{whom} ran, but its reply cannot travel: {error}",

@@ -1,20 +1,20 @@
-"""Pledges: how a connection between two nodes outlives the certificate that it was opened with.
+"""Renews the certificates of an open connection between two nodes.
 
-A certificate that somebody has issued ends, and so does what rests on it. Its holder is given a new one in time, and
-has calls under way that must not be lost. So it shows the new certificate over a connection that is made for that
-alone; the one that carries the calls stays, and rests on the new certificate from then on.
+A connection is closed when an issued certificate on it expires, and reconnecting would lose its pending calls. So a
+node presents its new certificate over a separate, short-lived connection. The original connection stays open and is
+authorized by the new certificate from then on.
 
-Nobody can prolong another's connection: in its hello each end of a connection gives the other a *pledge*, a number
-that nobody can guess, and who shows a certificate for that connection names the pledge that it was given there.
+Each end sends a random renewal token in its hello (the field ``pledge``). A renewal must quote the token that it
+received, so a third party cannot extend a connection.
 
-Whoever has a new certificate shows it. If the peer has not, and its own is about to end, it is asked: the peer may
-not be able to dial this node. A renewal that makes a limited node an unlimited one, or the other way round, changes
-what may travel at all: that takes a new connection, and the old one ends with its certificate.
+A node starts a renewal when it has a new certificate. It also starts one when the peer's certificate is about to
+expire, because the peer may be unable to dial. A change between limited and unlimited alters the codec, so it needs a
+new connection; the old one closes when its certificate expires.
 
-Who has the secret shows its certificates to those who have not, too: the hello that comes with each says which keys of
-the secret are accepted, and nobody else tells a credential what was dropped.
+Nodes that hold the secret also present new certificates to nodes that hold only a credential. The hello lists the
+accepted keys of the secret, which is the only way for those nodes to learn that a key was dropped.
 
-Nodes of the first release give no pledge. Their connections end with the certificate, and are dialled anew.
+Nodes of the first release send no token. Their connections close on expiry and are dialled again.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ if TYPE_CHECKING:
     from ..transport.connection import Connection
 
 AGAIN = 2.0
-"""Seconds until a certificate is shown again to a peer that did not answer."""
+"""Minimum seconds between two renewal attempts on one connection."""
 
 
 @dataclass(slots=True)
 class Pledge:
-    """What the two ends of one connection have given each other.
+    """The renewal state of one connection.
 
     Attributes:
-        given: By this node.
-        taken: By the peer; empty if it is of a release that knows no renewal.
-        shown: This node's certificate, as the peer has seen it last.
-        again_at: When it may be shown again; infinite while that is under way.
+        given: The token that this node sent.
+        taken: The token that the peer sent. Empty if its release does not support renewal.
+        shown: The certificate that this node last presented to the peer.
+        again_at: The earliest monotonic time of the next attempt. Infinite during an attempt.
     """
 
     given: str
@@ -61,30 +61,30 @@ class Pledge:
 
 
 class Pledges:
-    """Shows one node's new certificates to its peers, and takes theirs."""
+    """Presents a node's new certificates to its peers, and verifies their renewal requests."""
 
     def __init__(self, trust: Trust, seconds: float) -> None:
-        """Take `seconds` for a handshake at most."""
+        """Use `seconds` as the handshake timeout."""
         self._trust = trust
         self._seconds = seconds
         self._pledges: WeakKeyDictionary[Connection, Pledge] = WeakKeyDictionary()
 
     def give(self, connection: Connection) -> str:
-        """Return the pledge for the peer's end of a connection that is being opened."""
+        """Create and return the token to send in the hello of a new connection."""
         pledge = self._pledges[connection] = Pledge(secrets.token_hex(16), "", self._trust.certificate)
         return pledge.given
 
     def take(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Note the pledge that the peer has given for a connection."""
+        """Record the token in the peer's hello."""
         pledge, taken = self._pledges.get(connection), hello.get("pledge")
         if pledge is not None and isinstance(taken, str):
             pledge.taken = taken
 
     def answer(self, connection: Connection, hello: dict[str, Any]) -> str:
-        """Return what shows that this node is the other end of a connection, to who has shown the same.
+        """Verify the token in a renewal request, and return the peer's token as this node's proof.
 
         Raises:
-            HandshakeRefused: If it has not.
+            HandshakeRefused: If the request's token does not belong to `connection`.
         """
         pledge = self._pledges.get(connection)
         if pledge is None or not secrets.compare_digest(pledge.given.encode(), str(hello.get("renews")).encode()):
@@ -93,7 +93,7 @@ class Pledges:
         return pledge.taken
 
     def is_due(self, connection: Connection, peer: Identity) -> bool:
-        """Return whether the certificates of the two ends are to be shown again now."""
+        """Return whether the two ends should exchange certificates again now."""
         pledge = self._pledges.get(connection)
         if pledge is None or not pledge.taken or monotonic() < pledge.again_at:
             return False
@@ -107,11 +107,11 @@ class Pledges:
         node_id: str,
         hello: dict[str, Any],
     ) -> tuple[Identity, dict[str, Any]]:
-        """Show this node's certificate for a connection; return who the peer has proved to be, and its hello.
+        """Present this node's certificate for `connection`. Return the peer's verified identity and its hello.
 
         Raises:
-            HandshakeRefused: If the peer takes it for no renewal, or is somebody else.
-            OSError: If it cannot be reached.
+            HandshakeRefused: If the peer rejects the renewal or is not the expected node.
+            OSError: If the peer cannot be reached.
         """
         pledge = self._pledges[connection]
         pledge.again_at = float("inf")

@@ -1,4 +1,4 @@
-"""The interfaces through which a link reaches the floor above it; `routing` implements them."""
+"""The interfaces through which a link calls the layer above it. `routing` implements them."""
 
 from __future__ import annotations
 
@@ -25,39 +25,39 @@ class Routes(Protocol):
     """The routes of a node, which hold outgoing messages until their link can take them."""
 
     def link_up(self, link: Link) -> None:
-        """A peer is connected: what waited for it is sent."""
+        """Send the messages that were queued for a newly connected peer."""
         ...
 
     def link_down(self, link: Link, why: str) -> None:
-        """A connection has ended: calls under way on it have an unknown fate."""
+        """Resend or fail the calls that were pending on a closed connection."""
         ...
 
     def hold(self, link: Link) -> None:
-        """Let new messages to a node wait: it has too many that wait there, or the line to it is full."""
+        """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full."""
         ...
 
     def lend(self, link: Link) -> None:
-        """Send what may be lent: the line to a node that holds was full, and is not any more."""
+        """Send the trickle of messages that is allowed while a peer applies backpressure."""
         ...
 
     def release(self, link: Link) -> None:
-        """Send them again."""
+        """Resume sending to a peer after backpressure ends."""
         ...
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:
-        """A peer has found room for `count` messages to an actor; `node` is where a spawned one runs."""
+        """Add credit for `count` messages to an actor's route. `node` is the node of a spawned actor."""
         ...
 
     def moved(self, number: int, node: str, view: int) -> None:
-        """A call of ours was forwarded under a view: its answer now depends on another node."""
+        """Record that a peer forwarded a pending call to `node` under view number `view`."""
         ...
 
     def bulk_sent(self, route: Route, link: Link) -> None:
-        """A large message has left whole: those behind it may follow."""
+        """Send the messages that were queued behind a large message."""
         ...
 
     def peer_gone(self, link: Link) -> None:
-        """A member is gone to which this node was not connected: calls may have been sent on to it by others."""
+        """Resend or fail the calls that were forwarded to a removed member that was not connected."""
         ...
 
 
@@ -86,53 +86,53 @@ class Incoming(Protocol):
     seals: Seals
 
     def message(self, link: Link | None, kind: Kind, message: Message, frame: list[Any]) -> None:
-        """Take in a request or a told message; without a link, one of this node's own that came back."""
+        """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         ...
 
     def for_client(self, link: Link | None, frame: list[Any]) -> None:
-        """Take in a call that a gateway makes for a client; without a link, this node is the gateway."""
+        """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         ...
 
     def system(self, link: Link, number: int, verb: str, args: list[Any]) -> None:
-        """Carry out what another node asks of this one."""
+        """Run a node-to-node call and send its reply."""
         ...
 
     def cancel(self, link: Link, kind: Kind, message: Message, number: int, key: Any, expired: bool) -> None:
-        """Cancel a call of the peer; if it has not come yet, it will be dropped when it does."""
+        """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         ...
 
     def pull(self, link: Link, number: int, count: int) -> None:
-        """The reader of a stream has room for more."""
+        """Allow a stream to send `count` more items."""
         ...
 
     def lost(self, kind: Kind, message: Message, key: Any, reason: str) -> None:
-        """A told message of ours was dropped by the peer."""
+        """Record a dead letter for a tell that the peer dropped."""
         ...
 
     def streamed(self, link: Link, call: Call) -> None:
-        """An ask of ours is answered by a stream: its class is not imported here, so its ref did not know."""
+        """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
         ...
 
     def blamed(self, call: Call, error: BaseException) -> BaseException:
-        """Fill in what an error that came back does not know: whom the caller had asked."""
+        """Add the call's actor and method to an error that lacks them, and return the error."""
         ...
 
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
-        """Return who has asked what came over a link and cannot be taken in: another node may have sent it on."""
+        """Return the sink for errors about an undecodable request, which may have been forwarded."""
         ...
 
     def link_lost(self, link: Link) -> None:
-        """A peer is not connected any more: its streams have no reader."""
+        """Close the streams that a disconnected peer was reading."""
         ...
 
     def forget_old_cancels(self, link: Link, now: float) -> None:
-        """Forget the oldest: most were too late for an answer."""
+        """Drop expired records of cancels. Most belong to calls that had already been answered."""
         ...
 
     def place_again(self, parcel: Parcel) -> None:
-        """Place a message anew that was to be sent on to a node which is a member no more."""
+        """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
         ...
 
     def undeliverable(self, parcel: Parcel, reason: str) -> None:
-        """A message that was to be sent on has nowhere to go."""
+        """Fail a message that cannot be forwarded."""
         ...

@@ -1,8 +1,8 @@
-"""A link: this node's side of everything that passes between it and one peer.
+"""`Link`: this node's end of all traffic with one peer.
 
-It outlives connections: while there is none, the router's messages wait in their routes. What arrives
-is dispatched here: answers to the router's calls, requests to cells; what is not the common case goes to
-`Incoming`. What leaves is gathered and written by the half of it that is an `Outbound`.
+A link outlives its connections; while it has none, messages are queued in their routes. This module dispatches received
+frames: replies to pending calls, requests to cells, and the uncommon cases to `Incoming`. The base class `Outbound`
+does the sending.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from .interfaces import Incoming, Router
 
 CANCELLED_KEPT = 10.0
-"""Seconds for which a cancel that overtook its call is remembered."""
+"""Seconds to remember a cancel that arrived before its call."""
 
 CANCELLED_MAX = 65_536
-"""Such cancels that are remembered of one peer; the oldest gives way."""
+"""Maximum number of early cancels remembered per peer. The oldest is evicted."""
 
 
 class Link(Outbound):
@@ -61,31 +61,31 @@ class Link(Outbound):
         learn: Callable[[str, bytes | None], Kind],
         blob: Callable[[str], bytes | None],
     ) -> None:
-        """Begin without a connection."""
+        """Create a link that is not connected yet."""
         super().__init__(peer, node_id, router, incoming, codec, blob)
         self.trouble = "it has not been dialled yet"
         self.is_silent = False
-        """Whether the peer has said that it sends nothing more over this connection."""
+        """Whether the peer has sent BYE on this connection."""
         self.identity: Identity | None = None
-        """Who the peer has proved to be when the link came up last; None without TLS."""
+        """The peer's verified identity on the latest connection, or None without TLS."""
         self.sieve: Sieve | None = None
-        """What the peer's frames have to pass, where not all are allowed; see `Guard`."""
+        """Authorizes the peer's frames, or None if all are allowed. See `Guard`."""
         self.routes: dict[Route, None] = {}
         self.backlog: list[Parcel] = []
         self.messages: dict[int, tuple[Kind, Message]] = {}
         self.cancelled: dict[int, float] = {}
         self.received = 0
         self.account = Account(router.in_flight, router.link_in_flight_bytes, self._ask_to_hold)
-        """What the peer's messages take that wait here."""
+        """Counts the bytes of the peer's messages that are queued on this node."""
         self.is_held = False
-        """Whether new messages to the peer wait in their routes."""
+        """Whether backpressure keeps new messages to the peer in their routes."""
         self.loans = Trickle()
-        """Those that do not."""
+        """Limits the few messages that are still sent under backpressure."""
         self._holders: set[str] = set()
         self._size = 0
-        """Bytes of the frame that is taken in, if it is none of a small batch."""
+        """Bytes of the frame being received, or 0 for a small frame."""
         self.void_dials = 0
-        """The peer gave up its dials up to this number when this link came up: one may still arrive."""
+        """The peer's dials up to this number predate the current connection, and are refused if they arrive late."""
         self.log = get_logger("ringcast").bind(node=node_id, peer=peer)
         self._connect = connect
         self._learn = learn
@@ -94,7 +94,7 @@ class Link(Outbound):
     # ---- the connection --------------------------------------------------------------------------
 
     def up(self, connection: Connection, codec: Codec, max_message: int) -> None:
-        """Take a connection whose handshake is done; an older one is closed."""
+        """Attach a connection that has completed its handshake, closing any previous one."""
         if self.connection is not None:
             self.down(self.connection, "it was replaced by a newer connection")
         self.use(codec)
@@ -129,7 +129,7 @@ class Link(Outbound):
         return self.incoming.guard.sieve(self, self.incoming.seals)
 
     def down(self, connection: Connection, why: str) -> None:
-        """Note the end of a connection."""
+        """Detach and close `connection`, if it is the current one."""
         if connection is not self.connection:
             return
         self.connection = None
@@ -141,49 +141,51 @@ class Link(Outbound):
         self.trouble = why
         self._out.clear()
         self._behind.clear()
-        if self._gathers == HEARING:  # it ended in the middle of what was heard, and perhaps nobody says `heard`
+        if self._gathers == HEARING:  # closed in the middle of a read, so `heard` may never be called
             self._gathers = NO
         connection.close()
         self.incoming.link_lost(self)
         self.router.routes.link_down(self, why)
 
     def connect_soon(self) -> None:
-        """See that there is a connection, in time."""
+        """Start connecting in the background, if necessary."""
         self._connect(self)
 
     @property
     def owes(self) -> bool:
-        """Whether something is still to be sent."""
+        """Whether any data is still waiting to be sent."""
         return bool(self.backlog or self._out or self._kept) or (
             self.connection is not None and self.connection.is_sending
         )
 
     @property
     def is_full(self) -> bool:
-        """Whether the socket takes no more for now."""
+        """Whether the transport has paused writing."""
         return self.connection is not None and self.connection.is_paused
 
     async def drained(self) -> None:
-        """Wait until the socket takes more."""
+        """Wait until the transport resumes writing."""
         if self.connection is not None:
             await self.connection.drained()
 
     @property
     def stall_seconds(self) -> float:
-        """How long the peer may pause in the middle of a frame, if longer than its limits allow."""
+        """Seconds the peer may pause in the middle of a frame. Applies if longer than its configured limit."""
         return self.router.host.patience_with(self.peer)
 
     @property
     def busy_seconds(self) -> float:
-        """How long the peer may be too busy to read."""
+        """Seconds the peer may go without reading."""
         return self.router.host.busy_seconds
 
     def hold_back(self, holder: str, held: bool) -> None:
-        """Let new messages wait in their routes, or send them again.
+        """Apply or release backpressure on new messages to the peer.
+
+        Sending resumes when no holder is left. While the peer is the only holder, a trickle of messages is still sent.
 
         Args:
-            holder: Who wants it: the peer, whose mailboxes are full, or the connection, whose line is.
-            held: Whether it does. They are sent again when nobody does. While only the peer does, a few leave.
+            holder: The source: the peer (full mailboxes) or the connection (full send buffer).
+            held: True to apply backpressure, False to release it.
         """
         if held == (holder in self._holders):
             return
@@ -201,7 +203,7 @@ class Link(Outbound):
                 self.connection.go_on()
 
     def _reserve(self) -> int:
-        """Return how many bytes of new messages the peer takes while it holds them back."""
+        """Return how many bytes of new messages the peer accepts while it applies backpressure."""
         return 0 if self.connection is None else self.connection.room // 4
 
     def _bulk_sent(self, route: Route) -> None:
@@ -214,13 +216,16 @@ class Link(Outbound):
     # ---- receiving -----------------------------------------------------------------------------
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Take in frames, the common kinds first."""
+        """Dispatch a batch of received frames.
+
+        This is the hot path. Replies, asks and tells are handled inline to save a function call per frame.
+        """
         calls = self.router.calls
         codec = self.codec
-        codec.failure = None  # of a frame that never came whole, perhaps of another link
+        codec.failure = None  # may be left over from an incomplete frame, even of another link
         connection = self.connection
         is_large = connection is not None and connection.batch_bytes > SMALL_BATCH
-        if calls and not is_large and self.sieve is None:  # then most are answers, one after the other
+        if calls and not is_large and self.sieve is None:  # fast path for a run of replies
             frames = iter(frames)
             for frame in frames:
                 if frame[0] != REPLY or codec.failure is not None:
@@ -249,9 +254,9 @@ class Link(Outbound):
         count = grouped = heavy_ones = 0
         cell: Cell | None
         filled: Cell | None = None
-        group: list[Envelope] = []  # what is for `filled`, put into its mailbox at once
-        # Most messages are followed by their like, and that is not looked up: the kind of frame that was put into
-        # `group` last, its message and its key.
+        group: list[Envelope] = []  # messages for the cell `filled`, enqueued together
+        # Consecutive messages usually have the same target. To skip the lookups, cache the frame code, message number,
+        # key and message of the last entry in `group`.
         running: Any = _NO_KIND
         running_as = running_to = None
         like: Any = None
@@ -335,19 +340,17 @@ class Link(Outbound):
                 account.add((grouped - heavy_ones) * LIGHT)
 
     def _fill(self, cell: Cell, group: list[Envelope]) -> int:
-        """Put messages that have come one after the other for one actor into its mailbox; return how many."""
+        """Move a run of messages for one actor into its mailbox, and return their number."""
         cell.accept_many(group, self)
         count = len(group)
         group.clear()
         return count
 
     def _request(self, cell: Cell, message: Message, frame: list[Any], now: float, is_first: bool) -> None:
-        """Begin a request at once, if the actor is idle and this tick has time; else put it into the mailbox.
+        """Run a request inline if the actor is idle and the time slice is not used up; otherwise enqueue it.
 
-        The first of a batch finds all of that time.
-
-        What follows in the same batch for an actor that has had its turn goes into the mailbox, too: one
-        drain of many is cheaper than as many single turns.
+        The first request of a batch skips the time check. Later requests in the batch for the same actor are enqueued,
+        because draining many at once is cheaper than running each inline.
         """
         number, deadline = frame[1], now + frame[4] * 0.001
         if type(number) is not int or type(deadline) is not float:
@@ -371,7 +374,7 @@ class Link(Outbound):
         cell.accept_remote(envelope, self)
 
     def _measured(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
-        """Yield frames of a large batch, or one that came in pieces, and know the size of each."""
+        """Yield the frames of a large batch or message, setting `_size` for each."""
         assert self.connection is not None
         unpacker = self.connection.unpacker
         try:
@@ -389,11 +392,11 @@ class Link(Outbound):
             self._size = 0
 
     def weigh(self, chain: tuple[Any, ...]) -> Weighed:
-        """Return the chain of the message that is taken in, with what it weighs."""
+        """Return the call chain of the message being received, tagged with the message's size."""
         return self.account.chain(chain, self._size or LIGHT)
 
     def _lent(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
-        """Take in the messages of a peer that is held one by one (see `Mailbox.accept_lent`); yield other frames."""
+        """Deliver messages singly while the peer is held back (see `Mailbox.accept_lent`). Yield other frames."""
         if self.account.is_refusing:
             frames = self._refusing(frames)
         if self.sieve is not None:
@@ -408,7 +411,7 @@ class Link(Outbound):
                 yield frame
 
     def _refusing(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
-        """Yield the frames that are no messages; refuse those, for the peer did not hold them back."""
+        """Refuse the messages of a peer that ignores backpressure. Yield other frames."""
         for frame in frames:
             code = frame[0]
             if self.codec.failure is not None or code not in _MESSAGES:
@@ -423,7 +426,7 @@ class Link(Outbound):
                     self._grant_one(frame[2], frame[3])
 
     def receive_bulk(self, head: bytes, buffers: list[bytes]) -> None:
-        """Take in a large message that is whole."""
+        """Dispatch a large message whose pieces have all arrived."""
         try:
             frame = self.codec.unpack_parts(head, buffers)
         except CodecError as error:
@@ -508,7 +511,7 @@ class Link(Outbound):
         self.messages[number] = (kind, kind.message(name) or unknown_messages(class_name, name))
 
     def _undecodable(self, frame: list[Any]) -> None:
-        """Answer a frame of which some value could not be decoded; the link goes on."""
+        """Fail the call or tell whose frame contains an undecodable value. The connection stays open."""
         error = self.codec.take_failure()
         assert error is not None
         code = frame[0]
@@ -531,7 +534,7 @@ class Link(Outbound):
             raise error
 
     def _lose(self, message_number: int, key: Any, error: Exception) -> None:
-        """Tell the peer that a told message of its was dropped."""
+        """Notify the peer that one of its tells was dropped."""
         self._grant_one(message_number, key)
         _, message = self.messages[message_number]
         self.send(message, self.pack([wire.LOST, message.number, key, str(error)]))
@@ -543,7 +546,7 @@ class Link(Outbound):
 
 _FOREVER = float("inf")
 _NO_KIND = object()
-"""What no frame begins with, whoever has sent it."""
+"""A sentinel that differs from any frame code a peer can send."""
 
 _NO_REQUEST = "a request whose number or limit is none"
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X, wire.FOR_CLIENT})

@@ -1,10 +1,8 @@
-"""An outlet: what this node says to one peer, from the frame that is packed to the write.
+"""`Outbound`: the sending half of a `Link`, from the packed frame to the socket write.
 
-Frames are gathered in `_out`: until all is taken in that has arrived, or to the end of the loop's tick. What is said
-first after the peer was heard does not wait. What turns have said leaves under a lease only. An outlet is also the
-`Sink` of the calls that the peer makes.
-
-The other half, what the peer says, is the `Link`.
+Frames are batched in `_out` until the current read has been processed, or until the end of the event loop tick. The
+first message sent after a read is written at once. The effects of turns (their replies, asks and tells) are written
+only while the node holds its lease. An `Outbound` is also the `Sink` for the peer's calls.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
 from ..flow.in_flight import Account
 from ..transport import frames as wire
-from ..transport.frames import REPLY  # a name of the module itself: looked up for each answer
+from ..transport.frames import REPLY  # a module global is faster to look up, and each reply needs it
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
 from .calls import PLAIN, Parcel, unencodable
 
@@ -32,20 +30,20 @@ if TYPE_CHECKING:
     from .route import Route
 
 FLUSH_AT = 128
-"""Frames that are written without waiting for the tick's end: the peer begins while more are made."""
+"""Batch size, in frames, that triggers an early write, so the peer can start while more frames are produced."""
 
 ANSWERS_KEPT = 1.0
-"""Seconds that an answer waits for a connection to who asked."""
+"""Seconds a reply waits for a connection to the caller's node."""
 
 NO, HEARING, TICK = range(3)
-"""Until when frames are gathered: they are not; until all is taken in that has arrived; until the tick's end."""
+"""Batching modes: off, until the current read has been processed, or until the end of the tick."""
 
 
 class Outbound:
-    """What this node says to one peer."""
+    """Batches and writes the frames that this node sends to one peer."""
 
     account: Account
-    """What the peer's messages take that wait here."""
+    """Counts the bytes of the peer's messages that are queued on this node."""
 
     def __init__(
         self,
@@ -56,7 +54,7 @@ class Outbound:
         codec: Codec,
         blob: Callable[[str], bytes | None],
     ) -> None:
-        """Begin without a connection."""
+        """Create a sender that is not connected yet."""
         self.peer = peer
         self.node_id = node_id
         self.router = router
@@ -65,46 +63,46 @@ class Outbound:
         self.gate = router.gate
         self.lease_watch = router.lease_watch
         self.max_message = 0
-        """Bytes of the largest message that both nodes take; known while the link is up."""
+        """The largest message, in bytes, that both nodes accept. Valid while the link is up."""
         self.is_up = False
         self.connection: Connection | None = None
         self.incarnation = 0
-        """Of the peer's run at the other end of the connection, as its hello says; 0 if it was no member yet."""
+        """The incarnation in the peer's hello, or 0 if the peer was not a member yet."""
         self._blob = blob
         self._out: list[bytes] = []
         self._behind: dict[int, deque[tuple[bytes, list[memoryview], bool]]] = {}
-        """By call: answers that wait for a large one of the same stream to have left."""
+        """By call number: stream frames that are queued behind a large item of the same stream."""
         self._kept: list[tuple[int, int, bytes, list[memoryview]]] = []
-        """Answers that wait for a connection: the incarnation of who asked, the call's number, and the answer."""
+        """Replies that wait for a connection: (caller's incarnation, call number, frame, buffers)."""
         self._controls = 0
         self._gathers = NO
         self._leads = False
-        """Whether the peer was heard since the last write: then what is said next does not wait for the tick's end."""
+        """Whether data was received since the last write. If so, the next message is written at once."""
         self._is_granted = False
-        """Whether what is heard gives credit: then there is a flow of messages, and those gain by being gathered."""
+        """Whether the current read granted credit. That indicates sustained traffic, which gains from batching."""
         self._waited = 0
-        """What the peer's messages took that waited here when the connection began to take in."""
+        """The value of `account.waiting` at the start of the current read."""
         self._defined: dict[int, Message] = {}
         self.use(codec)
 
     def use(self, codec: Codec) -> None:
-        """Use a codec: which one depends on what both nodes allow."""
+        """Switch to the codec negotiated with the peer."""
         self.codec = codec
         self.pack = codec.pack
         self.pack_parts = codec.pack_parts
 
     def connect_soon(self) -> None:
-        """See that there is a connection, in time."""
+        """Start connecting in the background. Implemented by `Link`."""
         raise AssertionError("an outlet is connected by its link")
 
     def _bulk_sent(self, route: Route) -> None:
-        """Let those go on that wait behind a large message."""
+        """Send the messages that were queued behind a large message. Implemented by `Link`."""
         raise AssertionError("routes know links")
 
     # ---- sending -------------------------------------------------------------------------------
 
     def send(self, message: Message, frame: bytes) -> None:
-        """Send a packed frame about a message."""
+        """Send a packed frame, preceded by the definition of `message` on first use."""
         if message.number not in self._defined:
             self._define(message)
         out = self._out
@@ -115,10 +113,10 @@ class Outbound:
             self.flush()
 
     def _begin_to_gather(self) -> None:
-        """Write the first frame after the peer was heard at once; gather what follows until the tick's end.
+        """Write the first frame after a read at once, and batch later frames until the end of the tick.
 
-        Who asks, waits, and asks again would else spend a round of the loop, and of the system, between the question
-        and its write. Many who ask in one tick have one small batch more in it.
+        Otherwise a sequential caller would lose one loop iteration and one poll per call. Concurrent callers pay one
+        extra small batch per tick.
         """
         if self._leads:
             self.flush()
@@ -134,13 +132,13 @@ class Outbound:
         self.flush()
 
     def hears(self) -> None:
-        """The connection takes in what has arrived: answers are gathered until `heard`."""
+        """Start a read: batch replies until `heard` is called."""
         if not self._gathers:
             self._gathers = HEARING
             self._waited = self.account.waiting
 
     def heard(self) -> None:
-        """All is taken in: write the answers, unless messages have to wait here whose answers can go with them."""
+        """Finish a read: write the replies, unless newly queued messages may add theirs within this tick."""
         self._leads = not self._is_granted
         self._is_granted = False
         if self._gathers == HEARING:
@@ -152,22 +150,21 @@ class Outbound:
                     self.flush()
 
     def send_frame(self, frame: list[Any]) -> None:
-        """Send a frame that is about no message."""
+        """Pack and send a frame that needs no message definition."""
         if self.connection is not None:
             self._out.append(self.pack(frame))
             if not self._gathers:
                 self._begin_to_gather()
 
     def send_control(self, frame: list[Any]) -> None:
-        """Send a frame that large messages themselves need; it does not make the line a shared one."""
+        """Send a control frame of a large transfer. It does not count as traffic that competes with the transfer."""
         self._controls += 1
         self.send_frame(frame)
 
     def flush(self) -> None:
-        """Write what has been gathered: one write for a tick's frames.
+        """Write the batched frames in one write.
 
-        What turns have said leaves under a lease only, and is looked at here, for a turn may have ended long ago:
-        something else may have kept the loop since.
+        The lease is checked here, because the loop may have been blocked since the turn that produced the frames.
         """
         if self._out:
             if boot_time() >= self.gate.until and self.connection is not None and not self._may_sort():
@@ -182,7 +179,7 @@ class Outbound:
     # ---- without a lease -------------------------------------------------------------------------
 
     def may_write(self) -> bool:
-        """Return whether large messages may be written now; if not, `Connection.go_on` follows."""
+        """Return whether large messages may be written now. If not, `Connection.go_on` is called later."""
         if boot_time() < self.gate.until:
             return True
         if self.lease_watch.hold(self):
@@ -192,20 +189,20 @@ class Outbound:
         return True
 
     def _may_sort(self) -> bool:
-        """The gate is closed: wait, or leave out what turns have said if waiting is over; return whether it is."""
+        """Handle an expired lease: return False to wait for it, or drop the effects of turns and return True."""
         if self.lease_watch.hold(self):
             return False
         self._leave_out()
         return True
 
     def go_on(self) -> None:
-        """The lease is back: what has waited is written."""
+        """Write the frames that were waiting for the lease."""
         self.flush()
         if self.connection is not None:
             self.connection.go_on()
 
     def give_up(self) -> None:
-        """It is not: what turns have said is left out, and who waits for it is told; the rest is written."""
+        """Handle a lost lease: drop the effects of turns, fail their callers, and write the remaining frames."""
         self._drop_kept()
         connection = self.connection
         if connection is None:
@@ -219,7 +216,7 @@ class Outbound:
         connection.go_on()
 
     def _leave_out(self) -> None:
-        """Replace what turns have said, in what has been gathered, by what says so."""
+        """Remove the effects of turns from the batch, and report an error for each."""
         out, self._out = self._out, []
         told: set[int] = set()
         for frame in out:
@@ -243,7 +240,7 @@ class Outbound:
         self.incoming.host.dead.add(message.class_name, message.name, str(error))
 
     def _instead(self, number: int) -> bytes:
-        """Return what the peer gets instead of an answer that may not leave; a stream gets it once, and ends."""
+        """Return the error frame that replaces a suppressed reply, and stop the call's stream, if any."""
         error = self._packed_error(self.lease_watch.suppressed())
         self.incoming.host.stop_stream(self, number)
         return self.pack([wire.ERROR, number, error])
@@ -264,7 +261,7 @@ class Outbound:
         self.send_frame(frame)
 
     def too_large(self, size: int) -> CodecError | None:
-        """Return what refuses a message that is larger than both nodes take."""
+        """Return an error if `size` exceeds the negotiated maximum, otherwise None."""
         if size <= self.max_message:
             return None
         return CodecError(
@@ -295,7 +292,7 @@ class Outbound:
             return
         parts = [memoryview(frame), *buffers]
         number = connection.next_bulk()
-        self.flush()  # what was said before must be ahead, such as the definition of the message
+        self.flush()  # earlier frames, such as the message's definition, must arrive first
 
         def sent() -> None:
             if route is not None:
@@ -315,7 +312,7 @@ class Outbound:
         )
 
     def dropped(self, effect: Effect) -> None:
-        """A large message that a turn has sent was dropped before it began to leave."""
+        """Report that a turn's large message was dropped before its transfer started."""
         match effect:
             case Answer(number):
                 self._behind.pop(number, None)
@@ -330,21 +327,21 @@ class Outbound:
                 self._not_told(self._defined[message_number])
 
     def send_cancel(self, message: Message, number: int, key: Any, expired: bool) -> None:
-        """Cancel a call of ours, or ask where it is, because its time has run out."""
+        """Cancel a call at the peer. If `expired`, the peer reports where the call was."""
         self.send(message, self.pack([wire.CANCEL, number, message.number, key, expired]))
 
     def grant(self, message: Message, key: Any, count: int) -> None:
-        """Give the peer back credit for `count` messages to an actor."""
+        """Return credit for `count` messages to an actor to the peer."""
         if self.connection is not None:
             self.send(message, self.pack([wire.GRANT, message.number, key, count]))
 
     # ---- answering the peer's calls (Sink) -----------------------------------------------------------
 
     def reply(self, number: int, value: Any) -> None:
-        """Answer an ask of the peer."""
+        """Send the reply to a peer's ask."""
         try:
             if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND):
-                pack = self.pack  # it is no method: the interpreter calls a local quicker
+                pack = self.pack  # an instance attribute is faster to call through a local
                 frame = pack([REPLY, number, value])
                 if len(frame) < wire.PIECE_BYTES and self.is_up:
                     self._out.append(frame)
@@ -359,7 +356,7 @@ class Outbound:
             self.fail(number, unencodable(None, None, self.node_id, self._as_said(value, error)))
 
     def _as_said(self, value: Any, error: CodecError) -> CodecError:
-        """Return why a value cannot travel, by the place in it, and not in the frame that was to hold it."""
+        """Return an encoding error whose path is relative to `value` instead of the enclosing frame."""
         return error if error.path is None else self.codec.explain(value, "value")
 
     def _send_answer(self, number: int, frame: bytes, buffers: list[memoryview]) -> None:
@@ -376,7 +373,7 @@ class Outbound:
                 self._gather_for_a_tick()
 
     def _keep_answer(self, number: int, frame: bytes, buffers: list[memoryview]) -> None:
-        """Keep an answer to who asked through another node and is not connected yet, for `ANSWERS_KEPT` seconds."""
+        """Hold the reply to a forwarded call for up to `ANSWERS_KEPT` seconds while connecting to the caller."""
         member = self.incoming.host.kinds.members.get(self.peer)
         if member is None:
             return
@@ -395,15 +392,15 @@ class Outbound:
         kept = self._kept
         self._drop_kept()
         for incarnation, number, frame, buffers in kept:
-            if self.incarnation in (0, incarnation):  # a later run numbers its calls anew
+            if self.incarnation in (0, incarnation):  # a later incarnation may reuse call numbers
                 self._send_answer(number, frame, buffers)
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Answer a call of the peer with an error."""
+        """Send an error reply to a peer's call."""
         self.refuse(number, error_to_wire(error, self.node_id, self.codec))
 
     def refuse(self, number: int, error: list[Any]) -> None:
-        """Answer a call of the peer with an error as it stands on the wire."""
+        """Send an error reply that is already in wire format."""
         frame = self.pack([wire.ERROR, number, error])
         if len(frame) >= wire.PIECE_BYTES and self.is_up and (refused := self.too_large(len(frame))) is not None:
             short = CallError(f"it was answered with an error that cannot travel: {refused}")
@@ -418,7 +415,7 @@ class Outbound:
             raise self._as_said(value, refused) from None
         size = len(frame) + sum(buffer.nbytes for buffer in buffers)
         if size >= wire.PIECE_BYTES and self.is_up and (error := self.too_large(size)) is not None:
-            raise error  # the peer would end the connection, and with it all calls that are under way on it
+            raise error  # the peer would close the connection, failing all its pending calls
         self._send_next(number, frame, buffers)
 
     def end(self, number: int) -> None:
@@ -426,7 +423,7 @@ class Outbound:
         self._send_next(number, self.pack([wire.END, number]), [])
 
     def _send_next(self, number: int, frame: bytes, buffers: list[memoryview], is_effect: bool = True) -> None:
-        """Send an answer of which there may be several; none overtakes a large one before it."""
+        """Send a stream item, end or error, in order behind any large item of the same call."""
         behind = self._behind.get(number)
         if behind is not None:
             behind.append((frame, buffers, is_effect))

@@ -1,27 +1,14 @@
-"""The peers of a node: one link each, dialled when there is something to send.
+"""`Peers`: a node's links, one per peer, dialled on demand.
 
-One connection for each pair. When both dial at once, the one that was dialled by the node with the
-lower id stays: its owner refuses the other as `busy`, and the other waits for it. Between two dials the owner takes
-the other, which may come through where its own did not. Dials are numbered, and each hello says the number of the
-latest: so a dial that was given up for a connection that came up meanwhile, and arrives late, does not replace it.
+Two nodes share one connection. If both dial at once, the node with the lower id refuses the other's dial as `busy`.
+While that node waits to redial, it accepts the peer's connection, which may get through where its own did not. Dials
+are numbered and each hello carries the latest number, so an abandoned dial that arrives late cannot replace a newer
+connection. A dial refused for incompatibility (see `hello`) is retried slowly.
 
-A refusal because two nodes do not fit (protocol, cluster, identity) names both sides' values and is not retried
-quickly.
-
-Both ends are verified by TLS before either says hello. The certificate must speak for the node that
-was dialled and for the one that the hello names, and the peer's public key must be the one that the
-view has pinned for that member. A peer that no view knows yet is taken on its certificate's word; if
-a view then shows it with another key, the connection is dropped. With ``tls=False``, which the loopback
-alone allows, who a peer is rests on its word.
-
-When the cluster's secret changes, links stay up: those who hold them were members before and are
-still, and a new connection would lose running calls. Who loses the right to be a member loses its
-links by the view; whoever dials anew needs a certificate of a key that is accepted now. Links of who is in
-no view end with the key, and those that rest on a certificate which was issued end with that (`recheck`), unless its
-holder has shown a new one by then (`Pledges`).
-
-Pickles, and classes by value, are code. They travel if both hellos allow it, and neither allows it to
-a peer whose certificate limits what it may call, nor, unless told to, to one that has proved nothing.
+Links between members stay up when the cluster's secret changes, because reconnecting would lose pending calls. A node
+loses its links when a view removes it, and a new connection needs a certificate signed by a currently accepted key.
+`recheck` closes links to non-members whose key was dropped, and links whose issued certificate has expired without
+being renewed (see `certificate_renewal`).
 """
 
 from __future__ import annotations
@@ -60,7 +47,7 @@ if TYPE_CHECKING:
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
 LAST_WORDS = 1.0
-"""Seconds that a leaving node takes to send on what others have sent to it."""
+"""Seconds a leaving node waits for its peers' last messages, and for its own to be written."""
 
 
 class Peers:
@@ -76,7 +63,7 @@ class Peers:
         host: Host,
         incoming: Incoming,
     ) -> None:
-        """Know what the handshake tells; the member's address and incarnation come with the view."""
+        """Start with no links. The node's address and incarnation are set from the view."""
         self.node_id = trust.node_id
         self.cluster = trust.cluster
         self.trust = trust
@@ -94,20 +81,20 @@ class Peers:
         self._refused = 0
         self._dials: dict[str, asyncio.Task[None]] = {}
         self._attempted: set[Link] = set()
-        """Of those the peers are being dialled in this moment; it is not the pause before they are dialled again."""
+        """Links with a connection attempt in progress, excluding those that are waiting to retry."""
         self._last_dial = 0
         self._lingering: dict[Link, None] = {}
-        """Links to members that have left, until they close them."""
+        """Links to members that have left, kept open for their last messages."""
         self._greeting = PendingHandshakes(config, lambda: host.kinds.members)
         self._pledges = Pledges(trust, config.handshake_timeout)
         self._known: dict[str, bool] = {}
-        """The members, and which of them are leaving."""
+        """Whether each member is leaving, by node id."""
         self.on_up: Callable[[str], None] = lambda node_id: None
-        """Is told of whom there is a connection to now."""
+        """Called with a peer's id when it is connected."""
         self._over: set[str] = set()
-        """Members whose certificate has ended: nobody hears a word of them until they have shown a new one."""
+        """Members whose certificate has expired. They cannot connect until they present a new one."""
         self.on_over: Callable[[str], None] = lambda node_id: None
-        """Is told of each."""
+        """Called with a member's id when its certificate is found to have expired."""
         self._rng = random.Random(self.node_id)
         self._stopped = False
         self.log = get_logger("ringcast").bind(node=self.node_id)
@@ -129,19 +116,19 @@ class Peers:
         return link
 
     def is_up(self, node_id: str) -> bool:
-        """Whether there is a connection to a peer."""
+        """Return whether a peer is connected."""
         link = self.links.get(node_id)
         return link is not None and link.is_up
 
     def is_limited(self, node_id: str) -> bool:
-        """Whether the certificate that a node has shown limits what it may call; this node knows its own."""
+        """Return whether a node's certificate limits what it may call. `node_id` may be this node's."""
         if node_id == self.node_id:
             return self.trust.is_limited
         link = self.links.get(node_id)
         return link is not None and link.identity is not None and link.identity.allow is not None
 
     def is_over(self, node_id: str) -> bool:
-        """Whether the certificate of a member has ended, so that there can be no connection to it."""
+        """Return whether a member's certificate has expired, so that it cannot be connected."""
         return node_id in self._over
 
     def _note_over(self, node_id: str) -> None:
@@ -150,7 +137,7 @@ class Peers:
             self.on_over(node_id)
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts, by name."""
+        """Return the link counters by name."""
         links = self.links.values()
         return {
             "frames_received": sum(link.received for link in links),
@@ -159,7 +146,7 @@ class Peers:
         }
 
     def install(self, view: View) -> None:
-        """Let the links to nodes go that are not members any more, and those to whoever is not the member."""
+        """Apply a view: drop links to removed members, and to peers with an old incarnation or the wrong key."""
         members = {member.id: member.leaving for member in view.members}
         for gone in sorted(self._known.keys() - members):
             self._drop(gone, has_left=self._known[gone])
@@ -180,7 +167,7 @@ class Peers:
                 link.down(link.connection, str(error))
 
     def recheck(self) -> None:
-        """Drop the connections whose certificate has ended, and of strangers to key and view; show new certificates."""
+        """Close connections whose certificate is no longer valid, and start the renewals that are due."""
         for link in list(self.links.values()):
             identity, connection = link.identity, link.connection
             if connection is None:
@@ -202,7 +189,7 @@ class Peers:
                 self._note_over(link.peer)
 
     async def _renew(self, link: Link, connection: Connection) -> None:
-        """Show the certificate that this node has now, and see the peer's, for a connection that is there."""
+        """Exchange current certificates with the peer of an open connection."""
         member = self.host.kinds.members.get(link.peer)
         if member is None:
             return
@@ -215,10 +202,10 @@ class Peers:
             self._rest_on(link, connection, identity, hello)
 
     def _renewed(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """A peer shows its new certificate for a connection that is there.
+        """Handle a peer's request to renew the certificate of an open connection.
 
         Raises:
-            HandshakeRefused: If there is none.
+            HandshakeRefused: If there is no such connection.
         """
         link = self.links.get(str(hello["node"]))
         if link is None or link.connection is None or connection.identity is None:
@@ -231,7 +218,7 @@ class Peers:
         connection.close()
 
     def _rest_on(self, link: Link, connection: Connection, identity: Identity, hello: dict[str, Any]) -> None:
-        """Go by another certificate of the same peer from now on, unless it changes what may travel at all."""
+        """Switch to a peer's new certificate, unless it changes the peer between limited and unlimited."""
         self._heed(identity, hello)
         old = link.identity
         if link.connection is not connection or old is None or (old.allow is None) != (identity.allow is None):
@@ -240,12 +227,12 @@ class Peers:
         link.sieve = self.incoming.guard.sieve(link, self.incoming.seals)
 
     def _heed(self, identity: Identity | None, hello: dict[str, Any]) -> None:
-        """Learn of who has the secret which of its keys were dropped."""
+        """Learn which keys of the secret are still accepted, if the peer holds the secret."""
         if identity is not None and not self.trust.was_issued(identity):
             self.trust.heed(hello.get("accepts"))
 
     def _forget(self, link: Link) -> None:
-        """Keep nothing of who is in no view and gone: one certificate speaks for any number of nodes."""
+        """Remove an unused link to a non-member. One certificate can claim any number of node ids."""
         if not (link.peer in self._known or link.routes or link.backlog or link.peer in self._dials):
             del self.links[link.peer]
 
@@ -260,7 +247,7 @@ class Peers:
         for parcel in backlog:  # never sent: the next owner gets them
             self.incoming.place_again(parcel)
         if has_left and link.is_up:
-            # It sends on what comes until it has heard that nothing more comes, and then closes the connection.
+            # The peer keeps forwarding messages until it receives BYE, and then closes the connection.
             link.send_frame([BYE])
             self._lingering[link] = None
             self.router.loop.call_later(2 * LAST_WORDS, self._let_go, link)
@@ -275,10 +262,10 @@ class Peers:
             self.router.routes.peer_gone(link)
 
     def go_on(self) -> None:
-        """The lease is back; links that wait are told by themselves."""
+        """Do nothing when the lease is regained: waiting links are notified directly."""
 
     def give_up(self) -> None:
-        """The lease is lost: refuse what was to be sent on to nodes that are not connected."""
+        """Handle a lost lease: fail the messages waiting to be forwarded to unconnected nodes."""
         for link in list(self.links.values()):
             if not link.is_up:
                 backlog, link.backlog = link.backlog, []
@@ -300,14 +287,14 @@ class Peers:
             del self._dials[link.peer]
 
     async def _connect(self, link: Link) -> None:
-        """Dial until there is a connection, from here or from there, or the peer is no member."""
+        """Dial with backoff until either side has connected or the link is removed."""
         delay = FIRST_RETRY
         while not link.is_up and self.links.get(link.peer) is link:
             self._attempted.add(link)
             try:
                 await self._attempt(link)
             except HandshakeRefused as error:
-                if link.trouble != str(error):  # it is dialled again and again, and may be away for long
+                if link.trouble != str(error):  # log each reason once, not on every retry
                     self.log.warning("a peer refused the connection", peer=link.peer, reason=str(error))
                 link.trouble = str(error)
                 delay = LAST_RETRY
@@ -326,9 +313,9 @@ class Peers:
         hostname, _, port = member.address.rpartition(":")
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[None] = loop.create_future()
-        # Counted as it begins: if it is given up for a connection that comes up meanwhile, its hello may still
-        # leave, and the peer, which was told this number, must not take it for a newer connection.
-        # From the incarnation on, so that they go on growing when the node starts again under its id.
+        # Number the dial before it starts. If it is abandoned for an incoming connection, its hello may still be sent,
+        # and the peer must recognise it as stale. Numbers start at the incarnation, so they keep growing when the node
+        # restarts under the same id.
         self._last_dial = max(self._last_dial, self.incarnation) + 1
         number = self._last_dial
 
@@ -378,19 +365,19 @@ class Peers:
         try:
             async with asyncio.timeout(self.config.handshake_timeout):
                 raw, _ = await loop.create_connection(lambda: protocol, hostname.strip("[]"), int(port))
-                if (sock := raw.get_extra_info("socket")) is not None:  # under uvloop, if it has ended already
+                if (sock := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed
                     fail_fast(sock)
                 await answer
         finally:
             if connection.link is None and raw is not None:
                 raw.close()
-            if not answer.cancel() and not answer.cancelled():  # whoever closes it from now on tells nobody
+            if not answer.cancel() and not answer.cancelled():  # avoids "exception was never retrieved"
                 answer.exception()
 
     # ---- accepting -----------------------------------------------------------------------------
 
     async def accept(self, sock: socket.socket) -> None:
-        """Take a connection whose preamble was read."""
+        """Run the handshake on an accepted socket whose preamble has been read."""
         if self._stopped:
             sock.close()
             return
@@ -458,7 +445,7 @@ class Peers:
     def _ended(self, connection: Connection, why: str) -> None:
         if connection in self._greeting:
             self._greeting.discard(connection)
-            self._refused += 1  # and not for all to read: any stranger can do it, any number of times
+            self._refused += 1  # logged at debug level only, because anyone can cause this repeatedly
             self.log.debug("a connection ended before its handshake", reason=why)
         if isinstance(connection.link, Link):
             connection.link.down(connection, why)
@@ -583,10 +570,10 @@ class Peers:
     def _pickles_with(self, identity: Identity | None) -> bool:
         return self._allows_pickle and (identity is None or identity.allow is None)
 
-    # ---- the end -----------------------------------------------------------------------------
+    # ---- shutdown ----------------------------------------------------------------------------
 
     async def hear_out(self) -> None:
-        """Return when members that are connected have said that they send nothing more here; or soon."""
+        """Wait until every connected member has sent BYE, for about `LAST_WORDS` seconds at most."""
         for _ in range(round(LAST_WORDS / 0.005)):
             links = (link for peer, link in self.links.items() if peer in self._known)
             if all(link.is_silent or not link.is_up for link in links):
@@ -594,14 +581,14 @@ class Peers:
             await asyncio.sleep(0.005)
 
     async def pay(self) -> None:
-        """Return when what is owed to peers has been written: answers, and messages to be sent on; or soon."""
+        """Wait until pending replies and forwarded messages are written, for about `LAST_WORDS` seconds at most."""
         for _ in range(round(LAST_WORDS / 0.01)):
             if not any(link.owes for link in self.links.values()):
                 break
             await asyncio.sleep(0.01)
 
     async def stop(self) -> None:
-        """Say goodbye and close all connections."""
+        """Send BYE and close all connections."""
         await self.pay()
         for link in self.links.values():
             for parcel in link.backlog:

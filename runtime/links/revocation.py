@@ -1,12 +1,12 @@
-"""The review: who has lost a right loses it for what is under way, too.
+"""Re-authorizes pending calls, so that revoking a permission also ends the calls in progress.
 
-`Node(authorize=…)` is asked when a call comes. Streams, and calls that wait, may go on for long after that, and there
-is no other way to shut out one client before its credential ends. So the hook is asked again, about once in a second
-for all that is under way from outside, and what it refuses by then is ended.
+`Node(authorize=…)` is called when a message arrives, but streams and queued calls can last much longer. The hook is
+also the only way to block one client before its credential expires. So it is called again about once a second for every
+pending call from outside the node, and the calls that it now refuses are ended.
 
-A gateway reviews the calls of its clients, and an owner those that other nodes have sent it. Either may be the only one
-with a hook. The hook is the application's, and there may be thousands of streams: the review takes `SHARE` of the
-loop's time at most, and comes around less often if that is too little.
+A gateway reviews its clients' calls, and an owner reviews calls from other nodes, because either may be the only one
+with a hook. The hook is application code and there may be thousands of streams, so the review uses at most `SHARE` of
+the event loop's time, and runs less often if necessary.
 """
 
 from __future__ import annotations
@@ -33,27 +33,27 @@ if TYPE_CHECKING:
 PAUSE = 1.0
 """Seconds between two rounds."""
 SLICE = 0.001
-"""Seconds that a round may take of the loop at once."""
+"""Seconds a round may run before it yields to the event loop."""
 SHARE = 0.02
-"""The part of the loop's time that a round may take."""
+"""The fraction of the event loop's time that a round may use."""
 
 
 class Review:
-    """Goes around while anything is under way."""
+    """Runs rounds of re-authorization while any call is pending."""
 
     def __init__(self, host: Host, look: Callable[[], Iterator[bool]]) -> None:
-        """Belong to a node.
+        """Create an idle review.
 
         Args:
-            host: Runs the review beside the turns.
-            look: Begins a round: looks at one thing after another, and says of each whether it is under way.
+            host: Runs the background task.
+            look: Runs one round. After each step it yields whether that step found a pending call.
         """
         self._host = host
         self._look = look
         self._task: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
-        """See that it goes around: there is something new."""
+        """Start the background task, unless it is running."""
         if self._task is None:
             self._task = self._host.background(self._go_around())
 
@@ -73,7 +73,7 @@ class Review:
 
 
 def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: str) -> NotAllowed | None:
-    """Return what ends a call that was allowed when it came; None if it still is."""
+    """Authorize a pending call again. Return the error that ends it, or None if it is still allowed."""
     try:
         guard.check(caller, class_name, key, method)
     except NotAllowed as error:
@@ -85,7 +85,7 @@ def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: s
 
 
 def look_at_calls_of_nodes(host: Host, guard: Guard, cluster: str) -> Iterator[bool]:
-    """Ask again about what other nodes have sent to the actors here, also for clients; see `Review`."""
+    """Run one `Review` round over the calls that other nodes have sent here, including those for clients."""
     for cell in host.cells():
         for envelope in _envelopes(cell):
             sink = envelope[3]
@@ -103,15 +103,15 @@ def look_at_calls_of_nodes(host: Host, guard: Guard, cluster: str) -> Iterator[b
 
 
 def _envelopes(cell: Cell) -> list[Envelope]:
-    """Return what waits and runs in an activation."""
+    """Return an activation's running and queued messages."""
     if cell.task is None and not cell.queue and not cell.side:
-        return []  # most have nothing to do
+        return []  # most activations are idle
     running = [] if cell.current is None else [cell.current]
     return [*running, *(envelope for envelope, *_ in (cell.side or {}).values()), *(cell.queue or ())]
 
 
 def _caller(asker: Sink, cluster: str) -> Identity | None:
-    """Return whom a call of another node is for; None for one of this node, or of one of its own clients."""
+    """Return the caller behind a sink, or None if it is this node or one of its own clients."""
     link: object = asker.inner if isinstance(asker, SealedReplies) else asker
     if not isinstance(link, Link):
         return None
@@ -121,9 +121,10 @@ def _caller(asker: Sink, cluster: str) -> Identity | None:
 
 
 def withdraw(cell: Cell, asker: Sink, number: int) -> None:
-    """Take a call out of an activation, or cancel it if it runs and can be.
+    """Remove a queued call from an activation, or cancel a running one where possible.
 
-    One with an idempotency key runs to its end, for its reply is remembered; and while it waits others may wait for it.
+    A running call with an idempotency key completes, because its reply is cached. A queued one stays as long as other
+    callers wait for it.
     """
     for envelope in _envelopes(cell):
         sink = envelope[3]

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 
 NOTHING: Final[deque[Parcel]] = deque(maxlen=0)
-"""What waits in a route in which nothing has waited yet: a deque of its own takes more than the rest of it."""
+"""The shared empty queue of routes that have not queued anything. A deque is larger than the rest of a route."""
 
 
 class Route:
-    """This node's way to one actor."""
+    """This node's sending state for one actor."""
 
     __slots__ = (
         "credit",
@@ -37,7 +37,7 @@ class Route:
     )
 
     def __init__(self, kind: Kind, key: Any, node: str | None) -> None:
-        """Aim at nothing yet."""
+        """Create an unresolved route."""
         self.kind = kind
         self.key = key
         self.node = node
@@ -45,24 +45,24 @@ class Route:
         self.link: Link | None = None
         self.credit = 0
         self.kept = 0
-        """Credit that is set aside: new messages to the node are held back, or the actor is under strain."""
+        """Credit hidden from the fast path while the link is held back or the actor is overloaded."""
         self.held = 0
-        """Large messages under way; later ones wait so that none overtakes."""
+        """The number of large messages in transfer. Later messages wait, to preserve order."""
         self.waiting: deque[Parcel] = NOTHING
-        """Messages that wait to be sent; `wait` puts them there."""
+        """Queued messages. Add to it only with `wait`."""
         self.used = 0.0
         self.strain: RemoteLoad | None = None
-        """What is seen of an actor that lets limits pass; None for others."""
+        """The load estimate for asks while the actor is overloaded, otherwise None."""
         self.crowd: RemoteLoad | None = None
-        """The same of told messages that wait for room."""
+        """The load estimate for tells while they wait long for mailbox space, otherwise None."""
 
     def wait(self, parcel: Parcel) -> None:
-        """Put a message behind the others."""
+        """Append a message to the queue."""
         if self.waiting is NOTHING:
             self.waiting = deque()
         self.waiting.append(parcel)
 
     @property
     def name(self) -> str:
-        """The actor's name for people."""
+        """The actor's display name."""
         return display(self.kind.name, self.key)

@@ -1,18 +1,16 @@
-"""Calls on a client's behalf, between the client's node and the actor's owner.
+"""Calls that a gateway makes to an actor's owner on behalf of a client.
 
-A client is no member, so an owner cannot answer it: its node, the gateway, asks in its place, and
-says for whom. Arguments and answers are *sealed*: packed by themselves, they pass through the gateway
-as bytes. So a gateway needs none of the application's classes, and nothing that a client wrote is
-decoded before the owner has found the call allowed.
+A client is not a member, so the owner cannot reply to it directly. The client's node, its gateway, makes the call and
+names the client. Arguments and replies are *sealed*: packed separately, so they pass through the gateway as opaque
+bytes. The gateway therefore needs no application classes, and a client's data is not decoded until the owner has
+authorized the call.
 
-Seals are made and opened without pickle, whatever two nodes allow one another, and what is built of a
-client's bytes is bounded (`Bounds`). A reference to a class that no member hosts is refused: a node
-would have to remember its name.
+Sealed values never use pickle, and `Bounds` limits what is decoded from them. A ref to a class that no member hosts is
+refused, because the node would have to remember the name.
 
-At the owner a `SealedReplies` is the sink of such a call: it seals the answers, knows the client, and stands
-for the sink that leads to the gateway, so that a cancel or a PULL from there finds the call. A told
-message has one too: what it raises goes back as a dead letter, and does not fail the actor. A client
-could otherwise drop any activation that it may tell something.
+At the owner, the sink of such a call is a `SealedReplies`. It seals replies and compares equal to the gateway's sink,
+so a CANCEL or PULL from the gateway finds the call. A client's tell has a sink too: an exception goes back as a dead
+letter and does not fail the actor. Otherwise a client could crash any activation that it may send a tell to.
 """
 
 from __future__ import annotations
@@ -36,23 +34,23 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
 
 PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
-"""What a parcel is about that holds a client's call: the call's own names stand in its frame."""
+"""The placeholder message of a parcel that holds a client's call. The frame has the real class and method."""
 
 CALLERS_KEPT = 1024
-"""Clients whose identities are kept as they were decoded."""
+"""Maximum number of cached client identities."""
 
 
 class Seals:
-    """Makes and opens what travels sealed, on one node."""
+    """Packs and unpacks sealed values on one node."""
 
     def __init__(self, codec: Codec, node_id: str, cluster: str, *, has_tracebacks: bool) -> None:
-        """Use a codec without pickle, within the bounds of clients.
+        """Create the node's sealer.
 
         Args:
-            codec: Nobody else's.
+            codec: An unshared codec without pickle and with the bounds for clients.
             node_id: The id of this node.
             cluster: The cluster's name.
-            has_tracebacks: Whether errors carry the traceback's text to clients.
+            has_tracebacks: Whether errors sent to clients include the traceback.
         """
         self._codec = codec
         self._node_id = node_id
@@ -64,15 +62,15 @@ class Seals:
         """Pack a value.
 
         Raises:
-            CodecError: If it cannot travel to a client.
+            CodecError: If the value cannot be encoded for a client.
         """
         return self._codec.pack(value)
 
     def arguments(self, sealed: bytes) -> tuple[list[Any], dict[str, Any]]:
-        """Return the arguments of a call.
+        """Unpack the positional and keyword arguments of a call.
 
         Raises:
-            CodecError: If they cannot be decoded, or are none.
+            CodecError: If they are undecodable or malformed.
         """
         parts: Any = self._codec.unpack(sealed)
         match parts:
@@ -85,17 +83,17 @@ class Seals:
         raise CodecError("what came as arguments are none")
 
     def error(self, error: BaseException) -> list[Any]:
-        """Return an error for the wire."""
+        """Return an error in wire format."""
         wire = error_to_wire(error, self._node_id, self._codec, has_traceback=self._has_tracebacks)
         if not self._has_tracebacks:
             wire[2] = f"(node {self._node_id} keeps tracebacks to itself: client_tracebacks=True shows them)"
         return wire
 
     def caller(self, packed: bytes) -> Identity:
-        """Return the client that a gateway names.
+        """Unpack the client identity that a gateway sent.
 
         Raises:
-            CodecError: If it names none.
+            CodecError: If the identity is malformed.
         """
         found = self._callers.get(packed)
         if found is None:
@@ -123,24 +121,24 @@ class Seals:
 
 
 def packed_caller(identity: Identity) -> bytes:
-    """Return a client's identity as gateways name it to owners."""
+    """Pack a client's identity for the actor's owner."""
     allow = None if identity.allow is None else list(identity.allow)
     return cast("bytes", cast("Any", msgpack).packb([identity.name, identity.key, allow, identity.signed_by]))
 
 
 def named_message(class_name: str, method: str) -> Message:
-    """Return a message by the names that a client gave, to be used once.
+    """Return a single-use `Message` with the names that a client gave.
 
-    It has one number for all methods of a class, so that what links remember does not grow with names.
+    All methods of a class share one number, so invented names cannot grow a link's table of definitions.
     """
     return Message(class_name, method, None, False, HandlerOptions(), number=unknown_messages(class_name, "?").number)
 
 
 def check_exposed(message: Message, key: Any) -> None:
-    """Refuse a client's call of a handler that is closed to clients.
+    """Check that clients may call a handler.
 
     Raises:
-        NotAllowed: Saying what would open it.
+        NotAllowed: If the handler is not exposed.
     """
     if not message.is_exposed:
         raise NotAllowed(
@@ -155,13 +153,13 @@ class SealedReplies(ClientSink):
     __slots__ = ("is_told", "packed", "peer")
 
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
-        """Stand before the sink that leads to the gateway.
+        """Wrap the sink that leads to the gateway.
 
         Args:
-            inner: A link to the gateway, or this node's own sink where it is the gateway itself.
-            packed: The client, as the gateway names it.
-            is_told: Whether it was told, and nobody waits for the answer but the gateway.
-            seals: This node's.
+            inner: The link to the gateway, or the local sink if this node is the gateway.
+            packed: The client's packed identity.
+            is_told: Whether the message is a tell, so that only the gateway waits for its completion.
+            seals: This node's `Seals`.
         """
         self.inner = inner
         self.peer = inner.peer
@@ -170,11 +168,13 @@ class SealedReplies(ClientSink):
         self.is_told = is_told
         self.seals = seals
         self.arguments: bytes | None = None
-        """A digest of the arguments as they came, if the call has an idempotency key: a class may make its records
-        anew each time, with ids of their own."""
+        """A digest of the sealed arguments, if the call has an idempotency key.
+
+        Decoded arguments cannot be compared, because a record class may generate new ids each time.
+        """
 
     def __eq__(self, other: object) -> bool:
-        """Stand for the inner sink: who cancels there means the calls here."""
+        """Compare equal to the inner sink, so that a cancel from the gateway matches this call."""
         return other is self.inner or (isinstance(other, SealedReplies) and other.inner is self.inner)
 
     def __hash__(self) -> int:
@@ -182,7 +182,7 @@ class SealedReplies(ClientSink):
         return hash(self.inner)
 
     def reply(self, number: int, value: Any) -> None:
-        """Answer; what was told has no answer but that it is over."""
+        """Send a sealed reply. For a tell, send None to signal completion."""
         try:
             sealed = self.seals.seal(None if self.is_told else value)
         except CodecError as error:
@@ -191,7 +191,7 @@ class SealedReplies(ClientSink):
             self.inner.reply(number, sealed)
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Answer with an error."""
+        """Send an error reply."""
         self.inner.refuse(number, self.seals.error(error))
 
     def item(self, number: int, value: Any) -> None:

@@ -1,1 +1,1 @@
-"""`Node`: puts the parts together, starts, follows the cluster, and leaves."""
+"""`Node` and its lifecycle: options, assembly, cluster events, the control channel and the watchdog."""

@@ -63,7 +63,7 @@ class Parts:
             gate,
             lease_watch,
         )
-        if earlier is not None:  # refs must not take a route of an earlier run for one of this
+        if earlier is not None:  # invalidate the routes that refs cached in the earlier run
             router.routes.version = earlier.version + 1
         allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
         self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)

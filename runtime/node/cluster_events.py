@@ -27,7 +27,7 @@ class ClusterEvents:
         on_failure: Callable[[BaseException], None],
     ) -> None:
         """Create the membership; the callbacks run on the application's event loop."""
-        from ...discovery.membership import Membership  # late: a tenth of the time of `import ringcast`
+        from ...discovery.membership import Membership  # imported late: a tenth of the package's import time
 
         self._parts = parts
         self._on_view, self._on_event, self._on_failure = on_view, on_event, on_failure
@@ -73,7 +73,7 @@ class ClusterEvents:
             return
         try:
             self._follow(view)
-        except Exception as error:  # a view that is half installed is worse than no node
+        except Exception as error:  # stop the node instead of running on a partly installed view
             self._on_failure(error)
         else:
             self._on_view()

@@ -1,20 +1,19 @@
-"""The control channel: what `ringcast status` and its like ask of a running node.
+"""The control channel, through which commands such as `ringcast status` query a running node.
 
-One request and one answer a connection, each a msgpack map behind four bytes of length; the
-connection opens with the preamble of channel ``C``, then TLS. Whoever has the cluster's secret, and so
-could be a member, may ask; nobody else gets as far as a request. A limited node learns what members
-learn from each other, and not which actors there are. Whatever a request holds, the node goes on: what
-is too long is not read, and what cannot be answered is answered with ``{"error": text}``.
+A connection starts with the preamble of channel ``C``, followed by TLS. It carries one request and one response, each a
+msgpack map with a four-byte length prefix. Only a peer that could be a member passes the handshake. A limited node may
+read what members share anyway, but may not list actors or control nodes. An oversized request is not read, and any
+other invalid request gets ``{"error": text}``.
 
-    {"what": "status"}                                        the node, its view, its counts, its keys' ids;
-                                                              what it waits for, if it does not serve
-    {"what": "actors", "class": name or None, "limit": n}     its activations
-    {"what": "locate", "class": name, "kind": k, "key": text} where the ring places a keyed actor
-    {"what": "leave", "node": id}                             hands its actors over and leaves
-    {"what": "dissolve", "node": id}                          forgets its view, and starts over
-    {"what": "knock", "token": t, "port": p, "times": n}      whether that knock was heard; knocks back (`knock`)
+    {"what": "status"}                                        the node, its view, counters and key ids, and
+                                                              what it is waiting for if it is not ready
+    {"what": "actors", "class": name or None, "limit": n}     the node's activations
+    {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
+    {"what": "leave", "node": id}                             hand the actors over and leave
+    {"what": "dissolve", "node": id}                          discard the view and start over
+    {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
 
-A class may be named in full, ``shop.carts:Cart``, or by its last part where only one fits.
+A class is named in full (``shop.carts:Cart``) or by its last part if that is unambiguous.
 """
 
 from __future__ import annotations
@@ -59,12 +58,12 @@ if TYPE_CHECKING:
 
 MAX_REQUEST: Final = 64 * 1024
 MAX_DEPTH: Final = 16
-"""Lists and dicts inside one another in a request or an answer."""
+"""Maximum nesting of lists and dicts in a request or response."""
 MAX_KNOCKS: Final = 10
 LIMIT: Final = 5.0
-"""Seconds for one request."""
+"""The timeout for one request, in seconds."""
 MAX_LISTED: Final = 10_000
-"""Actors in one answer: listing them stops the loop for some microseconds each."""
+"""Maximum actors in one response. Listing blocks the event loop for a few microseconds per actor."""
 
 KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "str": str,
@@ -72,20 +71,20 @@ KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "bytes": bytes.fromhex,
     "uuid": UUID,
 }
-"""How a key is read from text, by the kind that a request names. Each raises ValueError."""
+"""Key parsers by the request's ``kind``. Each raises ValueError on invalid text."""
 
 
 def framed(message: dict[str, Any]) -> bytes:
-    """Return a request or an answer as it stands on the wire, its length first."""
+    """Encode a request or response, with its length prefix."""
     body = cast("bytes", msgpack.packb(message, default=str))  # pyright: ignore[reportUnknownMemberType]
     return HEAD.pack(len(body)) + body
 
 
 def opened(body: bytes) -> dict[str, Any]:
-    """Return the request or the answer that stands behind its length.
+    """Decode the body of a request or response.
 
     Raises:
-        ValueError: If it is none; msgpack's own errors are of this kind.
+        ValueError: If the body is not a valid msgpack map.
     """
     check_msgpack(body, depth=MAX_DEPTH)
     message = cast("object", msgpack.unpackb(body))  # pyright: ignore[reportUnknownMemberType]
@@ -95,12 +94,12 @@ def opened(body: bytes) -> dict[str, Any]:
 
 
 class Control:
-    """Answers the command line's questions about one node."""
+    """Serves one node's control channel."""
 
     def __init__(
         self, node: Node, host: Host, lifecycle: Lifecycle, trust: Trust, membership: Membership, config: NodeConfig
     ) -> None:
-        """Belong to one node; `trust` says who may ask."""
+        """Create the server. `trust` authenticates its peers."""
         self._config = config
         self._shaking: dict[asyncio.Task[Any] | None, None] = {}
         self._answering = 0
@@ -113,7 +112,7 @@ class Control:
         self.was_told_to_leave = False
 
     async def serve(self, sock: socket.socket) -> None:
-        """Answer one request on a connection whose preamble was read."""
+        """Serve one request on a socket whose preamble has been read."""
         me = asyncio.current_task()
         if len(self._shaking) >= self._config.handshakes_pending:
             oldest = next(iter(self._shaking))
@@ -125,7 +124,7 @@ class Control:
             async with asyncio.timeout(self._config.handshake_timeout):
                 reader, writer = await accepted(sock, self._trust.serving(CONTROL))
         except (OSError, TimeoutError):
-            self.refused += 1  # and not logged: any stranger can do it, any number of times
+            self.refused += 1  # not logged, because anyone can cause this repeatedly
             return
         finally:
             self._shaking.pop(me, None)
@@ -150,7 +149,7 @@ class Control:
             self.refused += 1
             writer.write(framed({"error": str(error)}))
         except (TimeoutError, OSError, asyncio.IncompleteReadError):
-            writer.transport.abort()  # else an answer that nobody takes would be kept for ever
+            writer.transport.abort()  # otherwise an unread response would stay buffered forever
         finally:
             self._answering -= 1
             writer.close()
@@ -160,7 +159,7 @@ class Control:
             return framed(self._answered(data, asker, is_limited))
         except RingcastError as error:
             return framed({"error": str(error)})
-        except Exception as error:  # whatever a request can provoke is its sender's to hear, not ours to fall over
+        except Exception as error:  # report any failure to the requester; it must not affect the node
             return framed({"error": f"the request is wrong: {error}"})
 
     def _answered(self, data: bytes, asker: str, is_limited: bool) -> dict[str, Any]:
@@ -222,7 +221,7 @@ class Control:
         }
 
     def _waiting_reason(self) -> tuple[View, str]:
-        """Return the view in force, or else the last that this node knows, and what it waits for."""
+        """Return the installed view (or the last known one), and what the node is waiting for."""
         installed = self._host.kinds.view
         waiting_reason = self._membership.waiting_reason
         return (
@@ -248,7 +247,7 @@ class Control:
     def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:
         if not isinstance(token, bytes) or len(token) != TOKEN_BYTES or not 0 < times <= MAX_KNOCKS:
             raise ValueError(f"a knock takes {TOKEN_BYTES} bytes, and up to {MAX_KNOCKS} of them are sent back")
-        split_address(address)  # a port that is none must not get as far as the membership's thread
+        split_address(address)  # reject an invalid port before it reaches the membership thread
         self._membership.knock(address, token, times)
         return {"heard": self._membership.has_heard(token)}
 
@@ -267,14 +266,14 @@ class Control:
 
 
 def is_named(name: str, wanted: str) -> bool:
-    """Return whether a class of that name is meant by `wanted`: the whole name, or its last part."""
+    """Return whether `wanted` is the class name `name` or its last part."""
     return wanted in (name, name.rpartition(":")[2], name.rpartition(".")[2])
 
 
 def _full_name(wanted: str, names: Collection[str]) -> str:
-    """Return the one known name that `wanted` means.
+    """Return the single known class name that matches `wanted`.
 
-    Classes that nobody knows are refused, so that no request makes the node remember a name.
+    Unknown classes are refused, so that a request cannot make the node store a new name.
     """
     fitting = [wanted] if wanted in names else sorted(name for name in names if is_named(name, wanted))
     match fitting:
@@ -305,7 +304,7 @@ def _shown(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
 
 
 def _waiting(row: Row, why: str) -> dict[str, Any]:
-    """Return what is shown of a spawned actor that runs nowhere, by the keeper of its row."""
+    """Describe a spawned actor that has a registry row but is not running on any node."""
     parent = row.parent
     return {
         "actor": display(row.id[0], (SPAWNED, row.id[1])),

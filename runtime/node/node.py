@@ -1,7 +1,7 @@
-"""`Node`: one member of a cluster, where the parts of the runtime are put together.
+"""`Node`: one member of a cluster.
 
-The node has two threads: the application's, with the actors and the links, and the membership's.
-What the membership finds comes over as views, events and sockets, in order.
+Actors and links run on the application's event loop. Membership runs on its own thread, and passes views, events and
+accepted sockets to that loop in order.
 """
 
 from __future__ import annotations
@@ -49,24 +49,32 @@ A = TypeVar("A")
 
 
 GOODBYES = 1.0
-"""Seconds that a leaving node waits until others have heard which of its actors have ended."""
+"""Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
 
 REFRESH = 1.0
-"""Seconds between two looks at the files of the secret and of certificates."""
+"""Seconds between checks of the secret and certificate files."""
 
 CLASSES_SETTLE = 0.02
-"""Seconds to wait after a class was defined: a module defines several."""
+"""Seconds to wait before announcing a new actor class, because a module often defines several."""
 
 
 def _nothing() -> None:
-    """There is nothing to forget."""
+    """Do nothing. Stands in for the unsubscribe callback until the node has started."""
 
 
 class Node:
-    """One member of a cluster: ``async with Node() as node:``.
+    """A member of a cluster, which hosts actors and calls them.
 
-    It starts once in each process: in one that was forked from where it was made, too, and there it is another node,
-    with its own id, keys and random numbers. So is each `lifespan`. Refs that were made of it go on.
+    Use it as an async context manager. It joins the cluster on entry and leaves on exit::
+
+        async with Node() as node:
+            await node.ref(Counter, "visits").add(1)
+
+    A node can be started once per process. In a forked child, and in each further `lifespan`, the same object starts as
+    a new node with its own id, keys and random state. Refs created earlier remain valid.
+
+    Attributes:
+        dead_letters: The most recent tells that could not be delivered.
     """
 
     def __init__(
@@ -89,39 +97,42 @@ class Node:
         split_brain: str | None = None,
         **unknown: Any,
     ) -> None:
-        """Describe a node; it starts with `start`, or by ``async with``.
+        """Configure a node. Start it with ``async with`` or `start`.
+
+        Except for `config` and `authorize`, an omitted option is read from the ``RINGCAST_*`` environment variables
+        before its default applies.
 
         Args:
-            cluster: Nodes of other clusters are not seen. Default ``default``.
-            listen: ``"host:port"`` for TCP and UDP, or ``"host:first-last"`` to take a free port of a
-                range. Default ``127.0.0.1:0``: loopback only, any port.
-            advertise: The address that others dial; found out by default.
-            discovery: Where to look for other nodes: `Zeroconf()` (default), `Seeds`, `Dns`; ``[]`` is alone.
-            hosts: Modules whose actor classes this node hosts; default all that are imported; ``[]`` none.
-            labels: What the node says of itself, for placement.
-            config: Limits and switches.
-            secret: The cluster's secret, or a credential made from it: a file's path, or the secret's bytes.
-                Default is what ``RINGCAST_SECRET_FILE`` names, and on the loopback one that is made for this user.
-            tls: `Certificates` of an authority of your own; default is what the secret makes. False, on the
-                loopback only, is connections in clear that anybody on this machine may open.
-            authorize: ``authorize(caller, actor, method)`` is asked about each message that comes from clients and
-                from other nodes: True lets it pass, False or a reason refuses it; see `Authorize`.
+            cluster: The cluster's name. Nodes of other clusters are ignored. Defaults to ``"default"``.
+            listen: The ``"host:port"`` to bind for TCP and UDP, or ``"host:first-last"`` for a free port in a range.
+                Defaults to ``"127.0.0.1:0"``: any free port on the loopback.
+            advertise: The address at which other nodes reach this one. Detected by default.
+            discovery: How to find other nodes: a list of `Zeroconf` (the default), `Seeds` and `Dns` sources. ``[]``
+                turns discovery off.
+            hosts: The modules whose actor classes this node hosts. Defaults to all imported modules; ``[]`` hosts none.
+            labels: Names and values that placement rules can match, such as ``{"gpu": "1"}``.
+            config: Timeouts, limits and other settings; see `NodeConfig`.
+            secret: The cluster's secret or a credential issued from it, as a file path, or the secret's bytes. Defaults
+                to the file in ``RINGCAST_SECRET_FILE``, or on the loopback to a secret generated for this user.
+            tls: `Certificates` from your own certificate authority. By default, certificates are derived from the
+                secret. False, allowed only on the loopback, turns TLS off, so any local process can connect.
+            authorize: Called as ``authorize(caller, actor, method)`` for each message from a client or another node. It
+                returns True to allow the message, and False or a reason to refuse it; see `Authorize`.
             store: Where durable actors keep their state: ``memory:``, ``sqlite:///path``, ``postgresql://…``,
-                ``redis://…`` (which promises less: see docs/state.md), a `Store`, or a function that makes one when
-                the first durable actor needs it. All nodes of a cluster need the
-                same. Default on the loopback is a SQLite file of this user, one for each cluster's name; a node that
-                listens beyond has no default, and runs durable actors only with one.
-            data_dir: A folder of this node's own, in which it keeps its id and its votes. With it a node that is
-                started again may vote for views as before; without it each start is another node.
-            expect: How many nodes the cluster begins with: it begins when more than half of them are there.
-                Default: the first node begins it when it finds no other.
-            bootstrap: ``"auto"``, or ``"join"`` for a node that waits for a cluster and never begins one.
-            split_brain: ``"majority"``: what has lost touch with the majority of the members serves nothing.
-                ``"static:3"``: nor does anybody as long as there are fewer than 3 members.
-            unknown: Anything else is refused, by its name.
+                ``redis://…`` (weaker guarantees; see docs/state.md), a `Store`, or a function that creates one when
+                first needed. All nodes of a cluster must use the same store. On the loopback, the default is a SQLite
+                file per user and cluster name. Other nodes have no default, and need a store to run durable actors.
+            data_dir: A directory, used by this node alone, that stores its id and its votes. With it, a restarted node
+                keeps its vote on views. Without it, each start is a new node.
+            expect: The initial number of nodes. The cluster forms once more than half of them are present. By default,
+                a node that finds no others forms the cluster.
+            bootstrap: ``"auto"`` (the default), or ``"join"`` to wait for an existing cluster and never form one.
+            split_brain: With ``"majority"`` (the default), nodes cut off from the majority stop serving. With
+                ``"static:3"``, in addition, no node serves while the cluster has fewer than 3 members.
+            unknown: Any other keyword raises `ConfigError`.
 
         Raises:
-            ConfigError: If an option is unknown or wrong.
+            ConfigError: If an option is unknown or invalid.
         """
         for option in unknown:
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
@@ -153,20 +164,20 @@ class Node:
         self._config = config if config is not None else NodeConfig()
         self._process = os.getpid()
         self.dead_letters = DeadLetters(self._config.dead_letters, self._trust.node_id)
-        self._router = Router.__new__(Router)  # one for good: refs are bound to it
+        self._router = Router.__new__(Router)  # one object for all runs, because refs are bound to it
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         self._put_together()
         notify_after_fork(self)
 
     @property
     def id(self) -> str:
-        """The node's id; another in each forked process and `lifespan`, unless it is kept in a `data_dir`."""
+        """The node's id. It is new in each forked process and `lifespan`, unless a `data_dir` stores it."""
         if self._process != os.getpid() and self._state in ("new", "inherited"):
             self._renew()
         return self._trust.node_id
 
     def _renew(self) -> None:
-        """Become another node of the same settings, which has not started."""
+        """Reset this object to a new, unstarted node with the same settings."""
         if self._state == "inherited":
             self._store = reopened(self._given_store, self._options)
         self._options = renewed(self._options)
@@ -176,7 +187,7 @@ class Node:
         self._put_together()
 
     def _put_together(self) -> None:
-        """Make all parts; what is drawn for one run of a node is drawn here."""
+        """Create the parts and the state for one run of the node."""
         self._state = "new"
         self._left: asyncio.Future[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
@@ -203,16 +214,16 @@ class Node:
         self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
         self._control = Control(self, host, parts.lifecycle, self._trust, self._membership, config)
 
-    # ---- beginning and end -------------------------------------------------------------------------
+    # ---- starting and leaving --------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Join the cluster; return when this node is a member.
+        """Join or form the cluster, and return once this node is a member.
 
         Raises:
-            ConfigError: If the port is in use, or an option does not fit.
+            ConfigError: If the port is in use or an option is invalid.
             HandshakeRefused: If a seed belongs to another cluster.
-            StoreError: If the store that was named is not there.
-            NodeStopped: If it was started before, or is told to leave meanwhile.
+            StoreError: If the configured store is unavailable.
+            NodeStopped: If the node was already started, or `leave` is called before it has joined.
         """
         if self._process != os.getpid():
             self._renew()
@@ -238,12 +249,12 @@ class Node:
                 raise NodeStopped(what, certainty=NOT_SENT) from None
             raise
         self._forget_definitions = on_defined(self._class_defined)
-        self._class_defined()  # those that came while we joined
+        self._class_defined()  # announce classes that were defined while joining
         self._watchdog.start(self._loop)
         self._host.background(self._follow_trust())
         self._router.stopped = None
         self._state = "running"
-        self._parts.store.view_changed()  # reminders that came due before actors might run here
+        self._parts.store.view_changed()  # fire reminders that came due before actors could run here
         self._has_begun.set()
         self._log.info("node has joined", cluster=self._options.cluster, address=self.address, view=self.view.number)
 
@@ -251,18 +262,19 @@ class Node:
         await self._parts.store.start(self._hosted())
         await self._membership.start()
         await first_view
-        with contextlib.suppress(TimeoutError):  # a node whose cluster has no majority at present is a member, too
+        with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
             async with asyncio.timeout(self._parts.profile.lease):
                 await self._parts.lease_watch.first.wait()
 
     async def leave(self) -> None:
-        """Hand the actors over and leave; any number of times. A start under way ends with `NodeStopped`.
+        """Hand this node's actors over to other members and leave the cluster.
 
-        Running calls finish within `NodeConfig.drain_timeout`; new ones go to the new owners.
+        Running calls get `NodeConfig.drain_timeout` seconds to finish, and new calls go to the new owners. A `start` in
+        progress raises `NodeStopped`. It is safe to call this method more than once.
         """
-        if self._state == "inherited":  # it is the parent's, and goes on there
+        if self._state == "inherited":  # the node belongs to the parent process, and keeps running there
             return
-        if self._left is not None:  # also when it is stopped already, and not all has ended
+        if self._left is not None:  # the state may be "stopped" while cleanup is still running
             await asyncio.shield(self._left)
             return
         if self._state in ("new", "stopped"):
@@ -283,7 +295,7 @@ class Node:
         self._forget_definitions()
         if self._has_membership:
             await self._hand_over(self._config.drain_timeout)
-        else:  # there is no lease, and no view by which anything could be handed over
+        else:  # membership has failed, so there is no lease or view for a handover
             self._parts.lease_watch.end()
             await asyncio.gather(self._host.drain(0.0), self._parts.gateway.leave(0.0))
         await self._end(f"node {self.id} has left its cluster")
@@ -295,7 +307,7 @@ class Node:
         self._log.info("node has left")
 
     async def _hand_over(self, patience: float) -> None:
-        """Let turns end and others take over what is here, within so many seconds; then be in no view any more."""
+        """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
         with contextlib.suppress(Exception):
             await self._membership.announce_leaving()
         await asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
@@ -308,7 +320,7 @@ class Node:
         await self._parts.peers.hear_out()
 
     async def _end(self, why: str) -> None:
-        """Close all and leave nothing running."""
+        """Stop every part and background task."""
         self._state = "stopped"
         self._router.stop(why)
         self._host.end(why)
@@ -320,19 +332,22 @@ class Node:
         await self._membership.stop()
 
     async def __aenter__(self) -> Self:
-        """Start."""
+        """Start the node and return it."""
         await self.start()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Leave."""
+        """Leave the cluster."""
         await self.leave()
 
     @asynccontextmanager
     async def lifespan(self, app: object) -> AsyncIterator[None]:
-        """Run the node with a service, as often as that is started: ``FastAPI(lifespan=node.lifespan)``."""
+        """Run the node for the lifetime of an ASGI application: ``FastAPI(lifespan=node.lifespan)``.
+
+        If the application starts again, as it does in tests, the node starts again too. `app` is not used.
+        """
         if self._has_ended:
             self._renew()
         async with self:
@@ -341,14 +356,16 @@ class Node:
     # ---- actors --------------------------------------------
 
     def ref(self, cls: type[A], key: Any) -> A:
-        """Return the ref of a keyed actor, typed as its class.
+        """Return a ref to a keyed actor, typed as its class.
+
+        This sends nothing. The actor is activated by its first message.
 
         Args:
             cls: An actor class whose constructor needs no arguments.
             key: A str, int, bytes, UUID, or a tuple of these.
 
         Raises:
-            TypeError: If `cls` is no actor class, needs arguments, or the key is of another type.
+            TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
         return cast(A, self._host.kinds.ref(cls, key))
 
@@ -359,45 +376,54 @@ class Node:
         restart: Restart = PERMANENT,
         on: Placement | None = None,
     ) -> A:
-        """Start an actor with an explicit life; its supervisor is the cluster's root.
+        """Start an actor under the cluster's root supervisor, and return its ref.
 
         Args:
-            props: ``props(Worker, …)``.
-            name: If an actor of this class and name lives, its ref is returned.
-            restart: `PERMANENT`, `TRANSIENT` or `TEMPORARY`.
-            on: Where it is to run; default is the class's ``placement``.
+            props: The actor's class and constructor arguments: ``props(Worker, …)``.
+            name: A cluster-wide name. If an actor of this class and name exists, its ref is returned instead.
+            restart: The restart policy: `PERMANENT`, `TRANSIENT` or `TEMPORARY`.
+            on: Where to run the actor. Defaults to the class's ``placement``.
 
         Raises:
-            CodecError: If an argument cannot travel, unless ``on=Local()``.
-            Unreachable: If no member can run it.
+            CodecError: If an argument cannot be encoded, unless ``on=Local()``.
+            Unreachable: If no member can run the actor.
+            NodeStopped: If this node is not running.
         """
         self._require_running("spawn")
         return cast(A, await self._parts.lifecycle.spawner.spawn(props, name, restart, on, None))
 
     async def supervise(self, cls: type[A], name: str) -> A:
-        """Start a supervisor with its children, once for the cluster; return the ref of the living one of that name.
+        """Start a supervisor and its children once per cluster, and return the supervisor's ref.
+
+        If a supervisor of this class and name exists, its ref is returned instead.
 
         Args:
             cls: A subclass of `Supervisor` whose constructor needs no arguments.
-            name: Its name; the same class under another name is another tree.
+            name: The supervisor's name. Each name has its own supervision tree.
 
         Raises:
-            TypeError: If `cls` is no such class.
-            Unreachable: If no member hosts it.
+            TypeError: If `cls` is not such a class.
+            Unreachable: If no member hosts the class.
+            NodeStopped: If this node is not running.
         """
         self._require_running("supervise")
         return cast(A, await self._parts.lifecycle.spawner.supervise(cls, name))
 
     async def stop(self, ref: object) -> None:
-        """Stop an actor for good; a keyed one is deactivated. Returns when it has ended."""
+        """Stop a spawned actor permanently, or deactivate a keyed actor, and wait until it has stopped.
+
+        Raises:
+            NodeStopped: If this node is not running.
+        """
         self._require_running("stop")
         await self._parts.lifecycle.spawner.stop(ref)
 
     async def locate(self, ref: object) -> Member:
-        """Return the member where an actor is, or would be activated.
+        """Return the member on which an actor runs or would be activated.
 
         Raises:
-            Unreachable: If no member hosts it.
+            Unreachable: If no member hosts the actor.
+            NodeStopped: If this node is not running.
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
@@ -407,7 +433,7 @@ class Node:
 
     @property
     def address(self) -> str:
-        """Where others dial this node: ``"host:port"``."""
+        """The ``"host:port"`` at which other nodes reach this one."""
         self._require_own("address")
         return self._membership.address
 
@@ -418,7 +444,7 @@ class Node:
 
     @property
     def ready(self) -> bool:
-        """Whether calls can be routed, which takes a lease; for readiness probes."""
+        """Whether the node is running and holds a lease, so that it can serve calls. Use it for readiness probes."""
         return self._is_running and self._parts.gate.is_open
 
     @property
@@ -427,10 +453,10 @@ class Node:
 
     @property
     def view(self) -> View:
-        """The present view.
+        """The current view: the agreed list of members, with its number.
 
         Raises:
-            NodeStopped: Before the node has started.
+            NodeStopped: If the node has not started.
         """
         self._require_own("view")
         view = self._host.kinds.view
@@ -445,14 +471,19 @@ class Node:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members of the present view, most senior first."""
+        """The members in the current view, oldest first."""
         return self.view.members
 
     async def wait_for_members(self, n: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Return when the cluster has at least `n` members.
+        """Wait until the cluster has at least `n` members, counting this node.
+
+        Args:
+            n: The number of members to wait for.
+            timeout: The longest wait in seconds, or None for no limit.
 
         Raises:
-            TimeoutError: If it has fewer after `timeout` seconds.
+            TimeoutError: If the cluster still has fewer members after `timeout` seconds.
+            NodeStopped: If this node has not started, or leaves while waiting.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -468,10 +499,10 @@ class Node:
             ) from None
 
     def events(self) -> AsyncIterator[Event]:
-        """Iterate over what happens to the membership from this call on, until the node leaves.
+        """Return an async iterator over membership events, from this call until the node leaves.
 
-        `LeaseLost` and `LeaseRegained` say that this node itself has stopped to serve, cut off from the majority,
-        and that it serves again.
+        `LeaseLost` means that this node is cut off from the majority and has stopped serving. `LeaseRegained` means
+        that it serves again.
         """
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
         self._events[queue] = None
@@ -482,7 +513,7 @@ class Node:
             yield event
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts of what happened on this node, by name."""
+        """Return a snapshot of this node's counters and gauges, by name."""
         return {
             **self._host.stats(),
             **self._parts.registry.stats(),
@@ -498,7 +529,7 @@ class Node:
         }
 
     def __reduce__(self) -> NoReturn:
-        """Refuse to travel."""
+        """Raise `TypeError`: a node cannot be pickled or sent in a message."""
         raise TypeError("a node stays in its process; an actor has `self.context` instead")
 
     def __repr__(self) -> str:
@@ -510,13 +541,13 @@ class Node:
     def _tell(self, event: Event) -> None:
         for queue in self._events:
             queue.put_nowait(event)
-        # The last word of a view: so nobody who asks for events after the start hears of the start.
+        # `ViewChanged` is a view's last event, so `events()` called after `start()` yields none from the first view.
         if isinstance(event, ViewChanged) and self._first_view is not None and not self._first_view.done():
             self._first_view.set_result(None)
 
     def _take(self, sock: socket.socket, channel: bytes) -> None:
         if channel == LINKS:
-            # The others may have the view that lets this node in before it has.
+            # Peers may receive the view that admits this node before this node does.
             self._parts.peers.incarnation = self._parts.peers.incarnation or self._membership.me.incarnation
             self._host.background(self._parts.peers.accept(sock))
         elif channel == CONTROL:
@@ -535,15 +566,15 @@ class Node:
                 self._host.background(self.leave())
 
     def _give_up(self) -> None:
-        """The loop has stood still for too long (called on the watchdog's thread): the others go on without us."""
+        """Give up membership because the event loop is stuck. Called on the watchdog's thread."""
         self._membership.give_up(f"the event loop of node {self.id} stood still for {self._config.stuck_after} s")
 
     # ---- forks -------------------------------------------------------------------------------
 
     def forked(self) -> None:
-        """This is a forked child: leave what is open to the parent, and refuse to be used before another start.
+        """Detach a running node in a forked child. Called automatically after a fork.
 
-        Nothing here may wait for a lock: whoever had it is no thread of the child.
+        Open connections stay with the parent, and the child must start the node again before using it.
         """
         if self._state in ("new", "stopped", "inherited"):
             return
@@ -551,7 +582,7 @@ class Node:
         self._forget_definitions()
         router, gate = self._router, self._parts.gate
         router.stopped = self._not_here
-        router.routes.version += 1  # so that all refs ask whether it is
+        router.routes.version += 1  # makes every ref check `router.stopped`
         gate.until = gate.until_monotonic = NEVER
         self._parts.lease_watch.forked(self._not_here)
         peers = {split_address(member.address) for member in self._host.kinds.members.values()}
@@ -559,7 +590,7 @@ class Node:
             transport = None if link.connection is None else link.connection.transport
             if transport is not None and (name := transport.get_extra_info("peername")):
                 peers.add(name[:2])
-        address = self._membership.me.address  # none before it listens
+        address = self._membership.me.address  # empty until the node listens
         leave_to_parent(self._loop, split_address(address)[1] if address else None, peers)
         self._membership.forked()
 
@@ -573,13 +604,13 @@ class Node:
     # ---- trust -------------------------------------------------------------------------------
 
     async def _follow_trust(self) -> None:
-        """Use what the secret's file, or a certificate's, holds now; connections that are there stay."""
+        """Reload the secret and certificate files periodically. Valid connections stay open."""
         while True:
             await asyncio.sleep(REFRESH)
             self._parts.peers.recheck()
             try:
                 has_changed = self._trust.refresh()
-            except Exception as error:  # whatever is in a file, the node goes on with what it has
+            except Exception as error:  # keep the current keys, whatever is wrong with the file
                 self._log.error("a file of the secret or of a certificate could not be followed", exc_info=error)
                 continue
             if has_changed:
@@ -592,7 +623,7 @@ class Node:
         return hosted(self._options.hosts, self._options.labels)
 
     def _class_defined(self) -> None:
-        """A class was defined, maybe on another thread: tell the others soon."""
+        """Schedule the announcement of a newly defined actor class. May be called on any thread."""
         self._cluster_events.from_thread(lambda: self._loop.call_later(CLASSES_SETTLE, self._update_hosts))
 
     def _update_hosts(self) -> None:

@@ -1,12 +1,12 @@
-"""The options of a node, from arguments and the environment: the same names and meanings.
+"""Builds and validates a node's options from its arguments and the environment.
 
-``RINGCAST_CLUSTER``, ``RINGCAST_LISTEN``, ``RINGCAST_ADVERTISE``, ``RINGCAST_HOSTS`` (modules, by
-commas), ``RINGCAST_LABELS`` (``gpu=1,zone=a``) and ``RINGCAST_DISCOVERY`` (``zeroconf``,
-``seeds:host:port,host:port``, ``dns:name:port``, ``none``), ``RINGCAST_STORE``, ``RINGCAST_DATA_DIR``,
-``RINGCAST_EXPECT``, ``RINGCAST_BOOTSTRAP`` and ``RINGCAST_SPLIT_BRAIN``. ``RINGCAST_SECRET_FILE`` and
-``RINGCAST_SECRET`` are read where secrets are (`find_secret`); ``RINGCAST_TLS_CA``,
-``RINGCAST_TLS_CERT`` and ``RINGCAST_TLS_KEY`` stand for ``tls=Certificates(…)``. Arguments win, and a variable
-with nothing in it is as good as none (`variable`).
+The variables are ``RINGCAST_CLUSTER``, ``RINGCAST_LISTEN``, ``RINGCAST_ADVERTISE``, ``RINGCAST_HOSTS`` (comma-separated
+modules), ``RINGCAST_LABELS`` (``gpu=1,zone=a``), ``RINGCAST_DISCOVERY`` (``zeroconf``, ``seeds:host:port,host:port``,
+``dns:name:port``, ``none``), ``RINGCAST_STORE``, ``RINGCAST_DATA_DIR``, ``RINGCAST_EXPECT``, ``RINGCAST_BOOTSTRAP`` and
+``RINGCAST_SPLIT_BRAIN``. ``RINGCAST_TLS_CA``, ``RINGCAST_TLS_CERT`` and ``RINGCAST_TLS_KEY`` correspond to
+``tls=Certificates(…)``. `find_secret` reads ``RINGCAST_SECRET_FILE`` and ``RINGCAST_SECRET``.
+
+Arguments take precedence, and an empty variable counts as unset.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What a node is to be."""
+    """A node's validated options."""
 
     cluster: str
     listen: str
@@ -61,7 +61,7 @@ class Options:
     may_found: bool = True
     split_brain: str = "majority"
     describe: Callable[[Trust], StoreUser] | None = None
-    """Describes the node to others that want to use its store."""
+    """Describes this node to other nodes that open the same store."""
 
     @property
     def is_local(self) -> bool:
@@ -70,7 +70,7 @@ class Options:
 
     @property
     def quorum(self) -> int:
-        """How many members a view must have for anybody to own anything."""
+        """The minimum number of members in a view for actors to have owners."""
         return int(self.split_brain.partition(":")[2] or 0)
 
 
@@ -90,12 +90,12 @@ def options(
     bootstrap: str | None = None,
     split_brain: str | None = None,
 ) -> Options:
-    """Put arguments, environment and defaults together.
+    """Combine arguments, environment variables and defaults.
 
     Raises:
-        ConfigError: Naming the option that is wrong and what it takes.
+        ConfigError: If an option is invalid. The error names the option and its valid values.
     """
-    take_secret()  # first: whatever is wrong with the rest, nobody else is to find it in the environment
+    take_secret()  # first, so that the secret leaves the environment even if another option is invalid
     cluster = cluster if cluster is not None else variable("RINGCAST_CLUSTER", environment) or "default"
     if not isinstance(cluster, str) or not 0 < len(cluster) <= 100 or not cluster.isprintable():
         raise ConfigError(f"cluster={cluster!r}: it takes a name of 1 to 100 characters that can be read")
@@ -147,10 +147,10 @@ def store_option(
     is_local: bool,
     environment: Mapping[str, str] = os.environ,
 ) -> Store | Callable[[], Store]:
-    """Return the store that was named, or what makes one, such as the default, when a durable actor needs it.
+    """Return the configured store, or a factory that is called when a durable actor first needs one.
 
     Raises:
-        ConfigError: If what was named is none.
+        ConfigError: If the option is not a store, a store address or a factory.
     """
     named = given if given is not None else variable("RINGCAST_STORE", environment)
     if named is None:
@@ -160,7 +160,7 @@ def store_option(
             return store_at(named.strip())
         except ConfigError as error:
             trouble = error
-        # Said outside of the handler: what is no address may be a password, and is not to be found in a context.
+        # Raised outside the `except` block: an invalid address may contain a password, which `__context__` would keep.
         raise ConfigError(f"store={shown(named)}: it takes {TAKES}") if TAKES in str(trouble) else trouble
     if not callable(named) and not all(
         callable(getattr(named, method, None)) for method in ("open", "claim", "write", "close")
@@ -185,7 +185,7 @@ def _default_store(cluster: str, is_local: bool) -> Store:
 
 
 def _advertised(given: str | None) -> str | None:
-    """Return the address as it is dialled; port 0 stands for the one that the node listens on."""
+    """Normalise the advertised address. Port 0 stands for the listening port."""
     if given is None:
         return None
     try:
@@ -263,7 +263,7 @@ def _sources(given: Sequence[Source] | None, named: str | None) -> tuple[Source,
 
 
 def _parts(text: str) -> list[str]:
-    """Return what stands between commas."""
+    """Split a comma-separated list, dropping empty items."""
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
@@ -293,11 +293,11 @@ def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozense
     """Return the names of the classes that a node hosts.
 
     Args:
-        modules: Those whose classes are wanted, with all that is in their packages; None is every module.
-        labels: The node's; a class that asks for others is not hosted.
+        modules: The modules and packages to host, or None for all.
+        labels: The node's labels. A class that requires other labels is not hosted.
 
     Raises:
-        ConfigError: If these are more classes than a member can name.
+        ConfigError: If there are more than `HOSTS_MAX` classes.
     """
     names = frozenset(
         actor.name

@@ -1,7 +1,7 @@
-"""A node that runs once more, or in a forked process: its settings stay, and what belongs to one run is made anew.
+"""Prepares a node to start again, in the same process or after a fork.
 
-That is its identity, its private key, and what looks for other nodes. A store that the parent of a forked process has
-opened is opened once more, for its connections and threads are the parent's.
+The settings stay the same; the identity, private key and discovery sources are created again. A forked child also
+reopens the store, because the existing connections and threads belong to the parent.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ __all__ = ["renewed", "reopened"]
 
 
 def renewed(options: Options) -> Options:
-    """Return the options of another node that is described in the same way."""
+    """Return a copy of `options` with a new identity and unstarted discovery sources."""
     trust, archive = options.trust, options.archive
     another = Trust(
         trust._origin,
@@ -35,17 +35,17 @@ def renewed(options: Options) -> Options:
 
 
 def _unused(source: Source) -> Source:
-    """Return a source of our own as it was before its first node started; one of the user's serves many, or says so."""
+    """Return an unstarted copy of a stateful built-in source. Other sources are reused as they are."""
     if type(source) is Zeroconf:
         return Zeroconf(source._interfaces)
     return Dns(source._name, source._port) if type(source) is Dns else source
 
 
 def reopened(given: str | Store | Callable[[], Store] | None, options: Options) -> Store | Callable[[], Store]:
-    """Return the store that was given to a node, for a forked process whose parent has opened it.
+    """Return a new store or store factory for a forked child.
 
     Raises:
-        ConfigError: If it is an object of the parent's.
+        ConfigError: If the node was given a `Store` object, which belongs to the parent.
     """
     if given is not None and not isinstance(given, str) and not callable(given):
         raise ConfigError(

@@ -1,13 +1,12 @@
-"""The watchdog: says who keeps the application's loop to itself.
+"""Detects a blocked event loop and logs the code that blocks it.
 
-A node whose loop stands still is alive, for its membership answers from a thread of its own, but
-it makes no progress. The loop beats once in `BEAT` seconds; a thread looks at the beat, and when it
-is late, names the code that runs. After a much longer time the node is given up.
+A node with a blocked loop makes no progress but looks alive, because membership runs on its own thread. The loop
+records a heartbeat every `BEAT` seconds. A thread checks it, and logs the loop's stack when the heartbeat is late.
+After a much longer time, the node gives up its membership.
 
-That the loop is late says nothing of its code while the whole process stood still: it was stopped (Ctrl+Z,
-``docker pause``), or its machine slept or was saved and restored. Then the thread has not looked in time either, and
-the process has used no processor. Such time does not count, whichever of the two threads wakes first. Code that
-computes without letting go of Python's global lock holds the thread up, too, but that uses the processor.
+Time in which the whole process was suspended (Ctrl+Z, ``docker pause``, machine sleep or snapshot) does not count,
+whichever thread wakes first. A suspension shows as a late check with almost no CPU time used. Code that holds the GIL
+also delays the check, but uses CPU time.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from ringcast.logger import get_logger
 from ...discovery.threads import TickThread
 
 BEAT = 0.25
-"""Seconds between two beats, and between two looks at them."""
+"""Seconds between heartbeats, and between checks."""
 
 
 class Watchdog:
     """Watches one node's loop from a thread."""
 
     def __init__(self, node_id: str, limit: float, stuck_after: float, give_up: Callable[[], None]) -> None:
-        """Complain when the loop has stood still for `limit` seconds; give up, once, after `stuck_after`."""
+        """Warn when the loop is blocked for `limit` seconds, and call `give_up` once after `stuck_after` seconds."""
         self.lag_max = 0.0
         self._limit = limit
         self._stuck_after = stuck_after
@@ -40,13 +39,13 @@ class Watchdog:
         self._beat = 0.0
         self._told = 0.0
         self._looked = self._used = 0.0
-        """When the thread looked last, and how much processor time the process had used by then."""
+        """The monotonic time and the process's CPU time at the last check."""
         self._away = self._away_at_beat = 0.0
-        """Seconds for which the process stood still, by now and by the last beat."""
+        """Total seconds the process was suspended, up to now and up to the last heartbeat."""
         self._thread = TickThread(f"ringcast watchdog {node_id}", BEAT, self._look)
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Begin; called on the loop's thread."""
+        """Start watching. Must be called on the loop's thread."""
         self._loop = loop
         self._watched = threading.get_ident()
         self._looked, self._used = monotonic(), process_time()
@@ -54,7 +53,7 @@ class Watchdog:
         self._thread.start()
 
     def stop(self) -> None:
-        """End; returns at once, and the thread soon after."""
+        """Stop watching, without waiting for the thread to exit."""
         self._thread.stop()
         self._handle.cancel()
 
@@ -66,20 +65,20 @@ class Watchdog:
         self._handle = self._loop.call_later(BEAT, self._on_beat)
 
     def _late(self, now: float) -> float:
-        """Return for how long the loop has been late, as far as the thread knows."""
+        """Return how many seconds the heartbeat is overdue, excluding known suspensions."""
         return now - self._beat - BEAT - (self._away - self._away_at_beat)
 
     def _stood_still(self, now: float) -> float:
-        """Return for how long the process did not run since the thread looked last."""
+        """Return how many seconds the process was suspended since the last check."""
         overdue = now - self._looked - BEAT
-        is_long = overdue > max(BEAT, self._limit / 2)  # a busy machine lets threads wait for a moment, too
+        is_long = overdue > max(BEAT, self._limit / 2)  # a busy machine also causes short delays
         return overdue if is_long and process_time() - self._used < overdue / 2 else 0.0
 
     def _look(self) -> bool:
-        """Look at the beat; return whether to look again."""
+        """Check the heartbeat, and return whether to keep checking."""
         now = monotonic()
         paused = self._stood_still(now)
-        self._away += paused  # first, for the loop may beat in between
+        self._away += paused  # updated first, because a heartbeat may run between these lines
         self._looked, self._used = now, process_time()
         if paused >= self._limit:
             self._log.warning(

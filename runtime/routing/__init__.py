@@ -1,1 +1,1 @@
-"""From a ref to the node that owns its actor: ask, tell, stream, time limits, sending again."""
+"""Routing from a ref to the actor's owner: asks, tells, streams, deadlines, forwarding and resending."""

@@ -1,8 +1,7 @@
-"""The time limits of pending calls, and of told messages that wait for room, at the caller's node.
+"""The caller's deadlines for pending calls, and for tells that wait for mailbox space.
 
-They are kept by one coarse sweep and not by a timer each. When a limit passes, the owner is asked
-where the call is, and has `REPORT` seconds to tell; a call that still waited to be sent has
-certainly not run.
+One periodic sweep replaces a timer per call. When a call expires, the owner has `REPORT` seconds to report where the
+call is. A call that was still queued for sending has certainly not run.
 """
 
 from __future__ import annotations
@@ -21,27 +20,27 @@ from ..flow.remote_load import EARLY
 from ..links.calls import Call, Parcel
 
 NO_NODE = "nowhere"
-"""The peer of the link in which messages wait whose actor is on no node that is known."""
+"""The peer name of the placeholder link for actors whose node is unknown."""
 
 GATEWAY = "gateway"
-"""The peer of a client's only link: stands for the node that is connected, whichever it is."""
+"""The peer name of a client's only link, whichever node it is connected to."""
 
 if TYPE_CHECKING:
     from ..flow.remote_load import RemoteLoad
     from ..links.route import Route
 
 SWEEP = 0.025
-"""Seconds between two looks at the limits."""
+"""Seconds between two sweeps."""
 REPORT = 0.1
-"""Seconds that an owner has to say where a call is whose time has run out."""
+"""Seconds the owner has to report where an expired call is."""
 LOOKS_A_SECOND = 400_000
-"""Calls that may be looked at in a second: with very many the sweep is coarser."""
+"""Maximum calls scanned per second. With very many pending calls, sweeps run less often."""
 OLDEST = 1000
-"""Calls of which one sweep asks whether they have waited for long: where limits are short, it would ask of all."""
+"""Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
 
 class Deadlines:
-    """Watches the limits of one node's calls."""
+    """Expires one node's pending calls and waiting tells."""
 
     def __init__(
         self,
@@ -52,16 +51,15 @@ class Deadlines:
         are_crowded: Callable[[Route, float], RemoteLoad],
         ask_timeout: float,
     ) -> None:
-        """Watch `calls`.
+        """Create an idle sweeper.
 
         Args:
-            node_id: This node's.
-            calls: What is watched, by number.
-            ask_where: Asks the owner where a call is, or returns False if it is nowhere on this node.
-            are_slow: Is told of calls that have waited for a good part of their limits, of those whose limits have
-                passed, or would have, and when.
-            are_crowded: Is told of a route in which a told message has waited for long, and when.
-            ask_timeout: Seconds that calls have that do not say it.
+            node_id: The id of this node.
+            calls: The pending calls, by number.
+            ask_where: Asks the owner where an expired call is. Returns False if a local call is not found.
+            are_slow: Called with the calls that have used much of their timeout, the expired calls, and the time.
+            are_crowded: Called with a route in which a tell has waited long, and the time.
+            ask_timeout: The default timeout in seconds.
         """
         self.loop: asyncio.AbstractEventLoop
         self.are_watched = False
@@ -76,17 +74,17 @@ class Deadlines:
         self._sweeper: asyncio.TimerHandle | None = None
 
     def watch(self) -> None:
-        """See that the limits are looked at while there are calls."""
+        """Schedule a sweep, unless one is scheduled."""
         if not self.are_watched:
             self.are_watched = True
             self._sweeper = self.loop.call_later(max(SWEEP, len(self._calls) / LOOKS_A_SECOND), self._sweep)
 
     async def accepted(self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float) -> None:
-        """Wait until a told message has found room.
+        """Wait until a tell is accepted.
 
         Raises:
-            MailboxFull: If it has not, within `limit` seconds.
-            Unreachable: If its owner was not connected all the while.
+            MailboxFull: If there is no space within `limit` seconds.
+            Unreachable: If the owner is not connected when that time is over.
         """
         self._tellers[accepted] = (monotonic() + limit, limit, route, message)
         self.watch()
@@ -96,7 +94,7 @@ class Deadlines:
             del self._tellers[accepted]
 
     def stop(self) -> None:
-        """Look no more."""
+        """Cancel the next sweep."""
         if self._sweeper is not None:
             self._sweeper.cancel()
 
@@ -139,7 +137,7 @@ class Deadlines:
                     route.crowd.count_teller(accepted)
 
     def _is_slow(self, call: Call, now: float) -> bool:
-        """Return whether a call to another node has waited for a good part of its limit."""
+        """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""
         if call.route.link is None:
             return False
         parcel = call.parcel
@@ -176,7 +174,7 @@ class Deadlines:
 
 
 def not_taken(route: Route, message: Message, node_id: str) -> CallError:
-    """Return what a sender gets whose message waited here for its whole limit."""
+    """Return the error for a message that expired before it was sent or accepted."""
     link = route.link
     if link is not None and not link.is_up:
         node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
@@ -196,7 +194,7 @@ def not_taken(route: Route, message: Message, node_id: str) -> CallError:
 
 
 def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float, node_id: str) -> MailboxFull:
-    """Return what a sender gets whose call would not be answered in time, for too many are ahead of it."""
+    """Return the error for an ask that is refused because too many calls are ahead of it."""
     return MailboxFull(
         f"{route.name} has more to do than it can: {message.name} was not sent, for {strain.ahead} calls of this node "
         f"are ahead of it, which take about {strain.wait:.2g} s, and its limit is over in {max(left, 0.0):.2g} s; send "
@@ -210,7 +208,7 @@ def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float,
 
 
 def no_room_in_time(route: Route, message: Message, crowd: RemoteLoad, limit: float, node_id: str) -> MailboxFull:
-    """Return what a teller gets whose message would not find room in time, for too many wait for it already."""
+    """Return the error for a tell that is refused because too many already wait for mailbox space."""
     return MailboxFull(
         f"{route.name} has a full mailbox: {message.name} was not sent, for {crowd.ahead} messages of this node wait "
         f"for room there, which takes about {crowd.wait:.2g} s, and its limit is {limit:.2g} s; send less, give it "
@@ -224,7 +222,7 @@ def no_room_in_time(route: Route, message: Message, crowd: RemoteLoad, limit: fl
 
 
 def no_time(route: Route, message: Message, node_id: str) -> CallTimeout:
-    """Return what a handler gets that calls when its own caller's limit is over."""
+    """Return the error for a call that a handler makes after its own deadline."""
     return CallTimeout(
         f"{route.name}.{message.name} was not sent: the time limit of the running turn is over; use "
         f"using(ref, detached=True) for a call that outlives its caller's limit",

@@ -1,8 +1,7 @@
-"""`Onward`: a message that waited here, or arrived here, and goes on to the actor's new owner.
+"""`Onward`: a message that this node forwards to the actor's new owner.
 
-It is packed when it leaves, and not before: what may travel is agreed with each peer when the connection begins
-(pickles, the largest message), and while there is none nobody knows it. A message that cannot go on costs its
-sender an error, and nobody else anything: those behind it follow, and the actor's key is free for its new owner.
+The message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. A
+message that cannot be forwarded fails alone: later messages follow, and the actor's handover is not blocked.
 """
 
 from __future__ import annotations
@@ -27,25 +26,25 @@ if TYPE_CHECKING:
 
 
 class Onward(Parcel):
-    """One such message: a parcel whose `frame` and `buffers` are made when they are first looked at."""
+    """A parcel to forward, whose `frame` and `buffers` are created on first access."""
 
     __slots__ = ("_host", "_link", "envelope", "hops", "key", "kind", "once")
 
     def __init__(
         self, host: Host, link: Link, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
-        """Be for the actor with that `key`, at the other end of the `link`.
+        """Wrap a message for forwarding.
 
         Args:
-            host: Of this node.
-            link: Up, or not yet.
+            host: This node's host.
+            link: The link to the new owner, connected or not.
             kind: The actor's class.
-            key: The actor's.
+            key: The actor's key.
             envelope: The message.
-            hops: How often it has been sent on, this time included.
-            once: Its idempotency key.
+            hops: How often the message has been forwarded, including this time.
+            once: The idempotency key, if any.
         """
-        # Not the parcel's own `__init__`: it would set the frame.
+        # `Parcel.__init__` is skipped, because it would set `frame`.
         self.message = PASSING if isinstance(envelope[3], SealedReplies) else envelope[0]
         self.number = 0
         self.taken = None
@@ -60,21 +59,21 @@ class Onward(Parcel):
         self._link = link
 
     def __getattr__(self, name: str) -> Any:
-        """Pack the message: its frame is wanted, and has not been made."""
+        """Pack the message on the first access to `frame` or `buffers`."""
         if name not in ("frame", "buffers"):
             raise AttributeError(name)
         if not self.pack():
-            # Whoever empties a backlog sends what it finds: credit for no message changes nothing at the peer.
+            # The link sends every parcel in its backlog, so substitute a no-op: a grant of zero credit.
             self.frame, self.buffers = self._link.pack([wire.GRANT, self.message.number, self.key, 0]), None
         return getattr(self, name)
 
     def pack(self) -> bool:
-        """Make the frame as the peer takes it; return False if there can be none, and whoever sent it has been told."""
+        """Pack the frame for this peer. If that is impossible, fail the message and return False."""
         link = self._link
         try:
             self.frame, self.buffers = link.pack_parts(self._head())
             error = link.too_large(self.size) if self.is_large and link.is_up else None
-        except Exception as refused:  # it may be the user's code that raises, in a `__reduce__` for example
+        except Exception as refused:  # application code, such as a `__reduce__`, may raise anything
             error = refused if isinstance(refused, CodecError) else CodecError(f"{type(refused).__name__}: {refused}")
         if error is None:
             return True
@@ -88,7 +87,7 @@ class Onward(Parcel):
         return False
 
     def fail(self, error: Exception) -> None:
-        """Answer the message with an error; what was told is a dead letter."""
+        """Send `error` to the caller, or record a dead letter for a tell."""
         message, sink, number = self.envelope[0], self.envelope[3], self.envelope[4]
         if sink is not None:
             sink.fail(number, error)

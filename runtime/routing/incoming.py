@@ -1,8 +1,8 @@
-"""What arrives from peers and is not the common case: activation, forwarding, options, cancels.
+"""The slow path for frames from peers: activation, forwarding, call options and cancels.
 
-A request for an actor without a cell here either belongs here, and activates it, or is sent on to
-the owner, and the sender is told. If the sender has seen a newer view than this node, the request
-waits for that view, `HOLD` seconds at most.
+A request for an actor that has no cell here activates the actor if this node owns it. Otherwise the request is
+forwarded to the owner and the sender is notified. If the sender has a newer view than this node, the request first
+waits up to `HOLD` seconds for that view.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ if TYPE_CHECKING:
     from .router import Router
 
 HOLD = 0.25
-"""Seconds that a message waits here for the view that its sender has seen already."""
+"""Seconds a message waits for the newer view that its sender has."""
 
 HOLD_FIRST = 2.0
-"""The same on a node that has no view yet."""
+"""Seconds a message waits on a node that has no view yet."""
 
 STRANGERS_MAX = 256
-"""Nodes that are asked for answers to be sent to, and that no view has shown yet."""
+"""Maximum links to non-members that forwarded requests may create for their replies."""
 
 TEXT_MAX = 1024
-"""Characters of an idempotency key, or of the name of a chain."""
+"""Maximum characters in an idempotency key, a trace id or an origin node id."""
 
 CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
 
@@ -55,10 +55,10 @@ Verb = Callable[..., Awaitable[Any]]
 
 
 class Incoming:
-    """Takes in what peers send, apart from the hot path in `Link.receive`."""
+    """Handles the received frames that the hot path in `Link.receive` does not."""
 
     def __init__(self, node_id: str, host: Host, router: Router) -> None:
-        """Belong to one node; `peers`, `verbs`, `seals` and `guard` are set when these are there."""
+        """Create the handler. `peers`, `verbs`, `seals` and `guard` must be set before use."""
         self.node_id = node_id
         self.host = host
         self.router = router
@@ -71,7 +71,7 @@ class Incoming:
     # ---- requests and tells ------------------------------------------------------------------------
 
     def message(self, link: Link | None, kind: Kind, message: Message, frame: list[Any]) -> None:
-        """Take in a request or a told message; without a link, one of this node's own that came back."""
+        """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         code = frame[0]
         if code == wire.FOR_CLIENT:
             self.for_client(link, frame)
@@ -111,10 +111,10 @@ class Incoming:
         self._place(link, kind, key, envelope, version, hops, once)
 
     def _check(self, number: Any, ttl: Any, trace: Any, origin: Any, hops: Any, once: Any) -> None:
-        """Refuse a message whose parts are not what they have to be; what they would harm comes later.
+        """Validate a message's header fields now, so that they cannot cause failures later.
 
         Raises:
-            CodecError: If one is not.
+            CodecError: If a field is invalid.
         """
         if not (
             type(number) is int
@@ -125,22 +125,22 @@ class Incoming:
             raise CodecError("a message whose number, limit or names are none")
         is_stranger = origin not in (None, self.node_id) and origin not in self.peers.links
         if is_stranger and len(self.peers.links) > len(self.host.kinds.members) + STRANGERS_MAX:
-            # One may be a member of a view that is not here yet; many are made up.
+            # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is none of the members")
 
     def _sink(self, link: Link | None, origin: str | None, number: int) -> ErrorSink:
-        """Return where the answer goes to a message that came over a link, or from here; `origin` if it was sent on."""
+        """Return the sink for a request's reply. `origin` is the caller's node if the request was forwarded."""
         if origin not in (None, self.node_id):
             return self.peers.link(origin)
         if link is not None and origin is None:
             return link
         call = self.router.calls.get(number)
         if call is not None:
-            call.link = None  # it has come back: its answer does not depend on who has sent it on
+            call.link = None  # this node's own call came back, so the reply no longer depends on a peer
         return self.router.sink
 
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
-        """Return who has asked what came over a link and cannot be taken in: another node may have sent it on."""
+        """Return the sink for errors about an undecodable request, which may have been forwarded."""
         if frame[0] != wire.REQUEST_X:
             return link
         number, (_, _, _, trace, origin, hops, once) = frame[1], frame[6]
@@ -148,7 +148,7 @@ class Incoming:
         return self._sink(link, origin, number)
 
     def for_client(self, link: Link | None, frame: list[Any]) -> None:
-        """Take in a call that a gateway makes for a client; without a link, this node is the gateway."""
+        """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         _, number, class_name, method, key, ttl, version, (sealed, packed, is_told, trace, origin, hops, once) = frame
         if not (type(class_name) is type(method) is str and type(sealed) is type(packed) is bytes):
             raise CodecError("a client's call whose parts are none")
@@ -170,12 +170,12 @@ class Incoming:
         self._place(link, kind, key, (message, sealed, None, sink, number, deadline, chain, trace), version, hops, once)
 
     def _opened(self, envelope: Envelope, key: Any) -> Envelope:
-        """Return a client's call with its arguments, if it is allowed.
+        """Check a client's call, and return it with its arguments decoded.
 
         Raises:
-            NotAllowed: If the handler is closed to clients.
+            NotAllowed: If the handler is not exposed to clients.
             CodecError: If the arguments cannot be decoded.
-            CallError: If a stream was told.
+            CallError: If the message is a tell to a streaming handler.
         """
         message, sealed, _, sink, number, deadline, chain, trace = envelope
         check_exposed(message, key)
@@ -190,7 +190,7 @@ class Incoming:
     def _place(
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, version: int, hops: int, once: str | None
     ) -> None:
-        """Deliver a message to its cell here, or send it on."""
+        """Deliver or forward a message, first locating a spawned actor that is not on this node."""
         if is_spawned(key) and key not in kind.cells:
             self.router.routes.locator.seek(link, kind, key, envelope, hops, once)
             return
@@ -206,7 +206,7 @@ class Incoming:
         once: str | None,
         version: int = 0,
     ) -> None:
-        """Deliver a message to its cell here, or say why not; one to a keyed actor may be sent on."""
+        """Deliver a message to its local cell, forward it to a keyed actor's owner, or refuse it."""
         message = envelope[0]
         cell = kind.cells.get(key)
         try:
@@ -218,15 +218,15 @@ class Incoming:
 
                     def again(waited: asyncio.Task[None]) -> None:
                         if not waited.cancelled():
-                            waited.exception()  # the node has ended, which is said below
+                            waited.exception()  # the node has stopped; `_place` reports that
                         lighten(envelope)
-                        self._place(link, kind, key, envelope, -1, hops, once)  # it has waited
+                        self._place(link, kind, key, envelope, -1, hops, once)  # -1: do not wait again
 
-                    # Who is just let in is known to the others before it knows them.
+                    # Other members may learn of a joining node before it has its first view.
                     seconds = HOLD if kinds.view is not None else HOLD_FIRST
                     self.host.background(self.host.wait_for_view(seconds)).add_done_callback(again)
                     return
-                kinds.owner(kind, key, None)  # raises if there is none
+                kinds.owner(kind, key, None)  # raises if the actor has no owner
                 if link is not None:
                     link.grant(message, key, 1)
                 self.forwarded += 1
@@ -243,7 +243,7 @@ class Incoming:
             self.refuse(link, key, envelope, error)
             return
         except (LookupError, TypeError, ValueError) as error:
-            # Not the connection's fault: a client or a limited node may have written it, and others sent it on.
+            # Keep the connection: the peer may only have forwarded this from a client or a limited node.
             self.refuse(link, key, envelope, CodecError(f"{message.name}: it came as what is no message: {error!r}"))
             return
         if admitted is None:
@@ -258,7 +258,7 @@ class Incoming:
             cell.accept_remote(admitted, link)
 
     def _accept_own(self, cell: Cell, envelope: Envelope) -> None:
-        """Put a message of this node into the mailbox; a client's waits for room there."""
+        """Enqueue a message that came over no link. A client's message waits for mailbox space."""
         call = self.router.calls.get(envelope[4]) if envelope[3] == self.router.sink else None
         accepted = None if call is None else call.accepted
         if accepted is None or accepted.done():
@@ -267,7 +267,7 @@ class Incoming:
             accepted.set_result(None)
 
     def refuse(self, link: Link | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
-        """Answer a message with an error; what was told and has nobody to hear of it is a dead letter."""
+        """Send `error` to the caller, or report a tell as a dead letter."""
         message, sink = envelope[0], envelope[3]
         if link is not None:
             link.grant(message, key, 1)
@@ -292,11 +292,11 @@ class Incoming:
         )
 
     def lost(self, kind: Kind, message: Message, key: Any, reason: str) -> None:
-        """A told message of ours was dropped by the peer."""
+        """Record a dead letter for a tell that the peer dropped."""
         self.host.dead.add(display(kind.name, key), message.name, reason)
 
     def place_again(self, parcel: Parcel) -> None:
-        """Place a message anew that was to be sent on to a node which is a member no more."""
+        """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
         if isinstance(parcel, Onward):
             self._place(None, parcel.kind, parcel.key, parcel.envelope, 0, parcel.hops, parcel.once)
             return
@@ -304,7 +304,7 @@ class Incoming:
         self.message(None, self.host.kinds.named(parcel.message.class_name), parcel.message, frame)
 
     def undeliverable(self, parcel: Parcel, reason: str) -> None:
-        """A message that was to be sent on has nowhere to go."""
+        """Fail a message that cannot be forwarded."""
         if isinstance(parcel, Onward):
             name, method = display(parcel.kind.name, parcel.key), parcel.envelope[0].name
             parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=method))
@@ -326,14 +326,14 @@ class Incoming:
             self.host.dead.add(display(parcel.message.class_name, key), parcel.message.name, reason)
 
     def blamed(self, call: Call, error: BaseException) -> BaseException:
-        """Fill in what an error that came back does not know: whom the caller had asked."""
+        """Add the call's actor and method to an error that lacks them, and return the error."""
         if isinstance(error, CallError) and error.actor is None:
             error.actor, error.method = call.route.name, call.message.name
             error.args = (f"{error.actor}.{error.method}: {error.args[0]}",)
         return error
 
     def streamed(self, link: Link, call: Call) -> None:
-        """An ask of ours is answered by a stream: its class is not imported here, so its ref did not know."""
+        """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
         self.router.calls.pop(call.number, None)
         call.fail(
             TypeError(
@@ -346,7 +346,7 @@ class Incoming:
     # ---- cancels and streams -------------------------------------------------------------------------
 
     def cancel(self, link: Link, kind: Kind, message: Message, number: int, key: Any, expired: bool) -> None:
-        """Cancel a call of the peer; if it has not come yet, it will be dropped when it does."""
+        """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         if self.host.cancel(kind, key, link, number, expired):
             return
         now = monotonic()
@@ -356,14 +356,14 @@ class Incoming:
             del link.cancelled[next(iter(link.cancelled))]
 
     def was_cancelled(self, link: Link, number: int) -> bool:
-        """Whether the peer has cancelled a call before it was placed; asked once."""
+        """Return whether the peer cancelled a call before its delivery, and forget that cancel."""
         now = monotonic()
         until = link.cancelled.pop(number, 0.0)
         self.forget_old_cancels(link, now)
         return until > now
 
     def forget_old_cancels(self, link: Link, now: float) -> None:
-        """Forget the oldest: most were too late for an answer."""
+        """Drop expired records of cancels. Most belong to calls that had already been answered."""
         while link.cancelled:
             oldest, until = next(iter(link.cancelled.items()))
             if until > now:
@@ -371,18 +371,18 @@ class Incoming:
             del link.cancelled[oldest]
 
     def pull(self, link: Link, number: int, count: int) -> None:
-        """The reader of a stream has room for more."""
+        """Allow a stream to send `count` more items."""
         self.host.pull(link, number, count)
 
     def link_lost(self, link: Link) -> None:
-        """A peer is not connected any more: its streams have no reader."""
+        """Close the streams that a disconnected peer was reading."""
         link.cancelled.clear()
         self.host.close_streams(link)
 
     # ---- node to node --------------------------------------------------------------------------------
 
     def system(self, link: Link, number: int, verb: str, args: list[Any]) -> None:
-        """Carry out what another node asks of this one."""
+        """Run a node-to-node call and send its reply."""
         run = self.verbs.get(verb)
         if run is None:
             link.fail(number, CallError(f"node {self.node_id} knows no verb {verb!r}", certainty=NOT_SENT))

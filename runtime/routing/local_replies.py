@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class LocalSink:
-    """Where answers to callers on this node go; while there is no lease they wait (see `lease_watch`)."""
+    """The sink for replies to local callers. Holds replies while the node has no lease (see `LeaseWatch`)."""
 
     def __init__(self, router: Router, peer: str) -> None:
-        """Belong to the router of node `peer`."""
+        """Create the sink. `peer` is the id of this node."""
         self._router = router
         self._calls = router.calls
         self._gate = router.gate
@@ -48,7 +48,7 @@ class LocalSink:
             call.fail(self._router.localize(error))
 
     def refuse(self, number: int, error: list[Any]) -> None:
-        """Fail the caller with an error as it stands on the wire."""
+        """Fail the caller with an error in wire format."""
         call = self._router.calls.pop(number, None)
         if call is not None:
             call.refuse(error, None)
@@ -75,7 +75,7 @@ class LocalSink:
         self.end(number)
 
     def _hold(self, say: Callable[[int, Any], None], number: int, value: Any) -> None:
-        """Keep what a turn has said, as it is now, until it may be said."""
+        """Hold a copy of a reply until the lease is regained."""
         try:
             if type(value) not in SCALARS:
                 value = self._router.isolate(value)
@@ -87,13 +87,13 @@ class LocalSink:
             self.give_up()
 
     def go_on(self) -> None:
-        """Say what was kept: the lease is back."""
+        """Deliver the held replies after the lease is regained."""
         held, self._held = self._held, []
         for say, number, value in held:
             say(number, value)
 
     def give_up(self) -> None:
-        """Say in the place of what was kept that it may not be said."""
+        """Fail the callers of the held replies after the lease is lost."""
         held, self._held = self._held, []
         router = self._router
         for _, number, _ in held:

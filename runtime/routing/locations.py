@@ -1,8 +1,7 @@
-"""Whereabouts: where spawned actors are, as far as this node knows.
+"""A cache of the nodes on which spawned actors run.
 
-A ref carries the node where its actor was when the ref was made. That is a hint: what this node has
-learned since comes first. What it knows of a run of a node is forgotten with that run; then the actor's
-keeper is asked (see `register`).
+A ref names the node where its actor ran when the ref was created. That is only a hint, and the cache takes precedence.
+An entry is dropped when its node's incarnation leaves the view; the actor is then looked up in the registry.
 """
 
 from __future__ import annotations
@@ -15,24 +14,24 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kinds
 
 KNOWN_MAX = 100_000
-"""Actors of other nodes whose places are remembered; the oldest give way, and are asked for again."""
+"""Maximum cached locations. The oldest is evicted, and looked up again when needed."""
 
 OVER_MAX = 10_000
-"""Actors that have ended here, and had no row, of which that is remembered; of others the keeper is asked."""
+"""Maximum stopped local actors without a registry row to remember. Older ones are looked up in the registry."""
 
 
 class Locations:
-    """Where the spawned actors are that this node has to do with."""
+    """The known locations of the spawned actors that this node calls."""
 
     def __init__(self, node_id: str, kinds: Kinds) -> None:
-        """Know nothing."""
+        """Create an empty cache."""
         self._me = node_id
         self._kinds = kinds
         self._places: dict[tuple[str, Any], Identity] = {}
         self._over: dict[tuple[str, Any], None] = {}
 
     def of(self, name: str, key: Any, hint: str) -> str | None:
-        """Return the id of the member where an actor is, or probably is; None if it has to be asked for."""
+        """Return the id of the member that probably runs an actor, or None if a lookup is needed."""
         kind = self._kinds.by_name.get(name)
         if (kind is not None and key in kind.cells) or (name, key) in self._over:
             return self._me
@@ -44,11 +43,11 @@ class Locations:
         return hint if hint != self._me and hint in self._kinds.members else None
 
     def is_over(self, name: str, key: Any) -> bool:
-        """Whether an actor of this node has ended, and nobody can have its name again."""
+        """Return whether a local actor has stopped and its name cannot be reused."""
         return (name, key) in self._over
 
     def end(self, name: str, key: Any) -> None:
-        """Remember that an actor of this node has ended that had no row, and no name to be given again."""
+        """Record that a local actor without a registry row or a reusable name has stopped."""
         self._over[name, key] = None
         if len(self._over) > OVER_MAX:
             del self._over[next(iter(self._over))]
@@ -56,14 +55,14 @@ class Locations:
     def learn(self, name: str, key: Any, host: Identity) -> None:
         """Remember where an actor is."""
         if host[0] == self._me:
-            self._places.pop((name, key), None)  # then it has a cell, or has gone since
+            self._places.pop((name, key), None)  # a local actor is found by its cell
             return
         self._places[name, key] = host
         if len(self._places) > KNOWN_MAX:
             del self._places[next(iter(self._places))]
 
     def view_changed(self) -> set[tuple[str, Any]]:
-        """Forget those that were with a run of a node that is over; return which."""
+        """Drop and return the actors whose node incarnation has left the view."""
         gone = {actor for actor, host in self._places.items() if not self._is_member(host)}
         for actor in gone:
             del self._places[actor]

@@ -1,6 +1,6 @@
-"""What nodes ask of one another, besides actors' messages: spawn, stop, watch, …
+"""Node-to-node calls, such as spawn, stop and watch.
 
-A verb is an async function of plain values. A call to this node itself runs it at once.
+A verb is a named async function that takes plain values. A call to the local node runs it directly.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Verb = Callable[..., Awaitable[Any]]
 
 SYSTEM = "ringcast"
-"""Stands for a class in routes to nodes themselves; no actor has it."""
+"""The reserved class name in routes that lead to a node instead of an actor."""
 
 _MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
 
@@ -33,22 +33,22 @@ class NodeCalls:
     """Calls between nodes."""
 
     def __init__(self, node_id: str, router: Router, host: Host, timeout: float) -> None:
-        """Belong to one node; `peers` is set when it is there."""
+        """Start with no verbs. `peers` must be set before use."""
         self.verbs: dict[str, Verb] = {}
         self.peers: Peers
         self._node_id = node_id
         self._router = router
         self._host = host
         self.timeout = timeout
-        """Seconds that a call may take, and whatever is made of several."""
+        """The timeout in seconds for one call, and for an operation made of several calls."""
         self._posts: set[asyncio.Task[None]] = set()
 
     async def call(self, node: str, verb: str, *args: Any) -> Any:
-        """Ask a node, and return its answer.
+        """Run a verb on a node and return its result.
 
         Raises:
-            CallError: If it does not answer, or the verb raised one.
-            NodeStopped: If this node has ended.
+            CallError: If the node does not reply, or the verb raises `CallError`.
+            NodeStopped: If this node has stopped.
         """
         if self._host.ended is not None:
             raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._node_id)
@@ -69,7 +69,7 @@ class NodeCalls:
         call.message = _MESSAGE
         call.link = link
         call.parcel = parcel = Parcel(_MESSAGE, number, frame, buffers, None)
-        route.credit = wire.WINDOW if link.is_up else 0  # few and small: they need no window
+        route.credit = wire.WINDOW if link.is_up else 0  # these calls are few and small: no flow control
         router.routes.send(route, parcel)
         router.limits.watch()
         try:
@@ -78,7 +78,7 @@ class NodeCalls:
             router.calls.pop(number, None)
 
     def give_up(self, node: str) -> None:
-        """Wait no longer for the answers of a node that cannot be connected."""
+        """Expire the pending calls to a node that cannot be connected."""
         router = self._router
         for call in router.calls.values():
             if call.message is _MESSAGE and call.link is not None and call.link.peer == node:
@@ -86,7 +86,7 @@ class NodeCalls:
         router.limits.watch()
 
     def post(self, node: str, verb: str, *args: Any) -> None:
-        """Ask a node without waiting; a failure is logged."""
+        """Run a verb on a node without waiting for the result. A failure is logged."""
         if self._host.ended is not None:
             return
 
@@ -101,6 +101,6 @@ class NodeCalls:
         task.add_done_callback(self._posts.discard)
 
     async def posted(self, seconds: float) -> None:
-        """Wait until what was posted has been answered, for `seconds` at most: the node leaves."""
+        """Wait up to `seconds` for the calls started by `post`, before the node leaves."""
         if self._posts:
             await asyncio.wait(self._posts, timeout=seconds)

@@ -1,9 +1,8 @@
-"""The router: the verbs of a ref.
+"""`Router`: sends the asks, tells and stream requests of a node's refs.
 
-It is the `Caller` behind every ref of the node. An ask, a told message or a stream is aimed by its
-route (`routes`), and goes to the cell here or, packed, to a peer's link. What most calls are is
-written out in `ask` and `tell`; what few have (options, a running turn, large arguments) is in
-`_ask` and `_tell`.
+A message follows its route (see `routes`) to a local cell or, packed, to a peer's link. `ask` and `tell` have the
+common case written out for speed. `_ask` and `_tell` handle call options, calls from a running turn and large
+arguments.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from ..links.calls import PLAIN, SCALARS, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
-from ..transport.frames import PIECE_BYTES, TELL  # names of the module itself: looked up for each message
+from ..transport.frames import PIECE_BYTES, TELL  # module globals are faster to look up on the hot path
 from .deadlines import Deadlines, no_time
 from .local_replies import LocalSink
 from .routes import Routes
@@ -59,16 +58,16 @@ if TYPE_CHECKING:
 _FOREVER = math.inf
 
 ALMOST = FLUSH_AT - 1
-"""Frames that are gathered before the one that has them written."""
+"""The batch size at which one more frame triggers a write."""
 
 
 def _ttl(seconds: float) -> int:
-    """Return a limit for the wire: whole milliseconds, at least one."""
+    """Convert a timeout to its wire form: whole milliseconds, at least one."""
     return int(seconds * 1000) or 1
 
 
 class Router:
-    """The calls of one node. Also the `Caller` that refs are bound to."""
+    """Tracks a node's pending calls, and is the `Caller` to which its refs are bound."""
 
     def __init__(
         self,
@@ -80,7 +79,7 @@ class Router:
         gate: Gate,
         lease_watch: LeaseWatch,
     ) -> None:
-        """Start with no view; the node sets the parts and the loop before the first call."""
+        """Create a stopped router. `host` and `loop` must be set before the first call."""
         self.node_id = node_id
         self.gate = gate
         self.lease_watch = lease_watch
@@ -88,7 +87,7 @@ class Router:
         self.ask_timeout = ask_timeout = min(ask_timeout, TIMEOUT_MAX)
         self.copy_local = copy_local
         self.host: Host
-        # Not from 0: an answer to an earlier run of this node, by way of others, must not be taken for one to this.
+        # Start at a random number, so that a late reply to an earlier run of this node matches no call.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
         self.calls: dict[int, Call] = {}
         self.routes = Routes(node_id, self.calls, lease_watch)
@@ -178,20 +177,20 @@ class Router:
         return call
 
     def _failed(self, error: BaseException) -> Call:
-        """Return a call that has failed at once: raised from here, its error would hold the handler's frames."""
+        """Return an already failed call. Raising the error here would keep the handler's frames alive."""
         call = Call(loop=self.loop)
         call.number = 0
         call.fail(self.localize(error))
         return call
 
     def _answered_late(self, route: Route, message: Message, number: int, deadline: float, value: Any) -> Call:
-        """Return a call whose answer was there at once, and may not leave now."""
+        """Return a pending call for an inline reply that must wait for the lease."""
         call = self._own_call(route, message, number, deadline)
         self.sink.reply(number, value)
         return call
 
     def _own_call(self, route: Route, message: Message, number: int, deadline: float) -> Call:
-        """Return the call of an ask whose turn is on this node."""
+        """Register and return a pending call to a local actor."""
         call = self.calls[number] = Call(loop=self.loop)
         call.number = number
         call.deadline = deadline
@@ -202,12 +201,12 @@ class Router:
         return call
 
     def _begin_nested(self, route: Route, envelope: Envelope, now: float) -> Call | tuple[Any] | None:
-        """Begin a turn at once for which a turn of this node asks, as `ask` does for others.
+        """Try to run inline an ask that a local turn makes to a local actor.
 
-        An actor that is idle is in no chain of calls, so there is no cycle to look for.
+        An idle actor is in no call chain, so no cycle check is needed.
 
         Returns:
-            As `ask`; None if it was not begun.
+            The same as `ask`, or None if the turn could not start inline.
         """
         message, number, deadline, host = envelope[0], envelope[4], envelope[5], self.host
         cell = route.kind.cells.get(route.key)
@@ -226,7 +225,7 @@ class Router:
         return (value if type(value) in SCALARS else self._answer(route, message, value),)
 
     def _answer(self, route: Route, message: Message, value: Any) -> Any:
-        """Return an isolated copy of a reply that was there at once."""
+        """Return an isolated copy of an inline reply."""
         try:
             return self.isolate(value)
         except CodecError as error:
@@ -241,7 +240,7 @@ class Router:
         kwargs: dict[str, Any],
         stream: Inflow | None,
     ) -> Call | tuple[Any]:
-        """Send an ask or open a stream with everything that the common case leaves out."""
+        """Send an ask or open a stream: the general path behind `ask`."""
         options = ref._options
         turn = running_turn()
         now = monotonic()
@@ -313,7 +312,7 @@ class Router:
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
-        """Send a told message; see `Caller.tell`. The common case is written out, for speed."""
+        """Send a tell; see `Caller.tell`. The common case is written out, for speed."""
         route: Route | None = ref._route
         if route is None or route.version != self.routes.version:
             route = self.aim(ref, message)
@@ -329,11 +328,11 @@ class Router:
             envelope: Envelope = (message, args, None, None, 0, _FOREVER, (), None)
             queue = cell.queue
             if cell.task is not None and queue is not None and not cell.parked and len(queue) < route.kind.bound:
-                queue.append(envelope)  # `Mailbox.accept_local` of an actor that is at work, written out
+                queue.append(envelope)  # `Mailbox.accept_local` for a busy actor, written out
                 return None
             accepted = cell.accept_local(envelope)
             return None if accepted is None else self.limits.accepted(accepted, route, message, self.ask_timeout)
-        if len(args) == 1:  # as most have: without a loop, and a list that grows
+        if len(args) == 1:  # the most common case: avoids a loop and a list resize
             [arg] = args
             if type(arg) not in PLAIN:
                 return self._tell(ref, route, message, args, kwargs)
@@ -352,7 +351,7 @@ class Router:
             route.credit -= 1
             out = link._out
             if link._gathers and len(out) < ALMOST and message.number in link._defined:
-                out.append(frame)  # `Outbound.send` of what only adds to what is gathered, written out
+                out.append(frame)  # `Outbound.send` for an open batch, written out
             else:
                 link.send(message, frame)
             connection = link.connection
@@ -369,9 +368,9 @@ class Router:
         kwargs: dict[str, Any],
         saved: Turn | None = None,
     ) -> Awaitable[None] | None:
-        """Send a told message with everything that the common case leaves out.
+        """Send a tell: the general path behind `tell`.
 
-        `saved` is the turn that told it, if that is over: its limit does not hold any more.
+        `saved` is the committed turn that deferred the tell, if any. That turn's deadline no longer applies.
         """
         if ref._options is not None and ref._options.idempotency_key is not None:
             raise TypeError(
@@ -411,7 +410,7 @@ class Router:
     def _tell_kept(
         self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
-        """Send what a turn told, now that it is saved; nobody waits, so a refusal is a dead letter."""
+        """Send a tell that was deferred until its turn committed. A refusal becomes a dead letter."""
 
         def refused(error: BaseException) -> None:
             self.host.dead.add(display(ref._type_name, ref._key), message.name, str(error))
@@ -431,7 +430,7 @@ class Router:
             self.host.background(taken(waiting))
 
     def _sent(self, route: Route, parcel: Parcel, limit: float) -> Awaitable[None] | None:
-        """Send a told message as far as there is credit."""
+        """Send or queue a packed tell. Return an awaitable if the sender has to wait for credit."""
         taken = parcel.taken
         assert taken is not None
         if route.crowd is not None:
@@ -439,7 +438,7 @@ class Router:
         self.routes.send(route, parcel)
         if not taken.done():
             return self.limits.accepted(taken, route, parcel.message, limit)
-        taken.result()  # raises what refused it
+        taken.result()  # raises if the tell was refused
         return None
 
     def _parcel(
@@ -451,7 +450,7 @@ class Router:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Parcel:
-        """Return what is to be sent by a route that leads to a peer."""
+        """Pack a message for a route that leads to a peer."""
         link = route.link
         assert link is not None
         try:
@@ -462,7 +461,7 @@ class Router:
     def _cannot_travel(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], route: Route, message: Message
     ) -> CodecError:
-        """Return the error that names the argument which cannot travel, and whom it was for."""
+        """Return an error that names the unencodable argument, the actor and the method."""
         error = self.host.codec.explain_arguments(args, kwargs)
         return CodecError(f"{route.name}.{message.name} was not called: {error}", error.path)
 
@@ -473,7 +472,7 @@ class Router:
     def open_stream(
         self, stream: Inflow, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> int:
-        """Ask for a stream; return the call's number."""
+        """Send a stream request and return its call number."""
         call = self._ask(ref, self.aim(ref, message), message, args, kwargs, stream)
         assert isinstance(call, Call), "a stream is no turn that begins at once"
         if not message.options.read_only:
@@ -483,7 +482,7 @@ class Router:
         return call.number
 
     def stream_closed(self, stream: Inflow) -> None:
-        """Forget that somebody holds this stream open."""
+        """Remove a closed stream from its holder's open streams."""
         holder, stream.holder = stream.holder, None
         held = self.holding.get(holder)
         if held is not None:
@@ -491,7 +490,7 @@ class Router:
             self._release(holder)
 
     def _release(self, holder: object) -> None:
-        """Forget who holds no stream any more."""
+        """Forget a task or turn that has no open streams left."""
         if not self.holding.get(holder, True):
             del self.holding[holder]
 
@@ -502,7 +501,7 @@ class Router:
     def _check_holding(self, route: Route, message: Message) -> None:
         if not self.holding or new_chain.get():
             return
-        # A stream that was collected a moment ago, for its loop was left, is in no set any more.
+        # The sets are weak, so a stream whose `async for` loop was just left is already gone.
         held = self.holding.get(self._holder(), ())
         if any(stream.held == (route.kind.name, route.key) for stream in held):
             raise CallCycle(
@@ -515,7 +514,7 @@ class Router:
             )
 
     def pull(self, number: int, count: int) -> None:
-        """Give a stream's owner room for `count` more items."""
+        """Allow a stream's producer to send `count` more items."""
         call = self.calls.get(number)
         if call is None:
             return
@@ -525,7 +524,7 @@ class Router:
             call.link.send_frame([wire.PULL, number, count])
 
     def silent_stream(self, ref: ActorRef, message: Message, limit: float) -> CallTimeout:
-        """Return what a reader gets whose stream yields nothing for its limit."""
+        """Return the error for a stream that yielded nothing within its timeout."""
         name = display(ref._type_name, ref._key)
         return CallTimeout(
             f"{name}.{message.name} yielded nothing for {limit:.1f} s; give it more with using(ref, timeout=…)",
@@ -535,7 +534,7 @@ class Router:
         )
 
     def abandon(self, number: int) -> None:
-        """Cancel a call that nobody waits for any more."""
+        """Cancel a call whose caller has stopped waiting."""
         call = self.calls.pop(number, None)
         if call is None:
             return
@@ -545,13 +544,16 @@ class Router:
             self._cancel(call, number, expired=False)
 
     def abandon_later(self, number: int, holder: object) -> None:
-        """Close a stream from wherever a collector runs."""
+        """Schedule a stream to be closed. Safe to call from a finalizer on any thread."""
         if not self.loop.is_closed():
             self.loop.call_soon_threadsafe(self._release, holder)
             self.loop.call_soon_threadsafe(self.abandon, number)
 
     def _cancel(self, call: Call, number: int, *, expired: bool) -> bool:
-        """Cancel a call at its owner, or ask where it is; return False if this node has it not, and should."""
+        """Cancel a call at its owner, which reports where an `expired` one was.
+
+        Return False if a local call is not found.
+        """
         route = call.route
         if call.link is None:
             return self.host.cancel(route.kind, route.key, self.sink, number, expired)
@@ -563,11 +565,11 @@ class Router:
         return self._cancel(call, call.number, expired=True)
 
     def aim(self, ref: ActorRef, message: Message) -> Route:
-        """Return the route of a ref, aimed at the present owner.
+        """Return a ref's route, resolved to the actor's current owner.
 
         Raises:
-            NodeStopped: If this node does not run.
-            RuntimeError: If it runs in another event loop than the caller.
+            NodeStopped: If this node is not running.
+            RuntimeError: If the caller is not on the node's event loop.
             Unreachable: If no member hosts the actor; certainty NOT_SENT.
         """
         if self.stopped is not None:
@@ -586,16 +588,16 @@ class Router:
         ref._route = route
         return route
 
-    # ---- odds --------------------------------------------------------------------------------
+    # ---- local delivery ----------------------------------------------------------------------
 
     def _isolated(self, args: tuple[Any, ...], route: Route, message: Message) -> tuple[Any, ...]:
-        """Return several arguments, or one that is no scalar, as another actor may have them."""
+        """Return positional arguments that are safe to share with another actor, copied unless all are scalars."""
         if len(args) > 1 and SCALARS.issuperset(map(type, args)):
             return args
         return self.isolate_arguments(args, {}, route, message)[0]
 
     def isolate(self, value: Any) -> Any:
-        """Return a copy that shares nothing mutable, as if it had travelled."""
+        """Return a copy that shares no mutable state, as a remote call would, unless `copy_local` is off."""
         return self.host.codec.copy(value) if self.copy_local else value
 
     def isolate_arguments(
@@ -604,7 +606,7 @@ class Router:
         """Return copies of a call's arguments.
 
         Raises:
-            CodecError: Naming the argument that could not travel to another node either.
+            CodecError: If an argument cannot be encoded. A remote call would fail in the same way.
         """
         try:
             return self.isolate(args), self.isolate(kwargs) if kwargs else kwargs
@@ -612,7 +614,7 @@ class Router:
             raise self._cannot_travel(args, kwargs, route, message) from None
 
     def _activated(self, route: Route, message: Message) -> Cell | None:
-        """Activate the actor of a told message; what is told to one that has ended is a dead letter."""
+        """Activate the target of a tell. If the actor has stopped, record a dead letter and return None."""
         try:
             return self.host.activate(route.kind, route.key)
         except ActorStopped as error:
@@ -620,14 +622,14 @@ class Router:
             return None
 
     def localize(self, error: BaseException) -> BaseException:
-        """Return an error as a caller on this node sees it: as if it had travelled."""
+        """Return a handler's error in the form in which a remote caller would receive it."""
         if (error.__traceback__ is None or not self.copy_local) and not is_control_flow(error):
             return error
         codec = self.host.codec
         return error_from_wire(error_to_wire(error, self.node_id, codec), codec)
 
     def trace_of(self, turn: Turn) -> str:
-        """Return the name of a turn's chain of calls, for logs."""
+        """Return the trace id of a turn's call chain, for logs."""
         cell, number, envelope = turn
         return envelope[TRACE] or f"{self.node_id[:6]}-{cell.epoch:x}.{number:x}"
 
@@ -636,7 +638,7 @@ class Router:
         return await self.host.lifecycle.watch(ref, notice)
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts, by name."""
+        """Return the router's counters by name."""
         return {
             "calls": self.number - self._first_number,
             "calls_pending": len(self.calls),
@@ -647,7 +649,7 @@ class Router:
         }
 
     def stop(self, why: str) -> None:
-        """Take no more calls, and fail those that still wait."""
+        """Refuse new calls and fail the pending ones."""
         self.stopped = why
         self.limits.stop()
         self.in_flight.stop()

@@ -1,11 +1,11 @@
-"""Routes: this node's way to each actor that it speaks with.
+"""`Routes`: resolves actors to links, and queues messages until they can be sent.
 
-A `Route` knows the owner by the ring (or the node of a spawned actor), the link to it, and how much
-credit is left there. A ref keeps its route; a view that changes makes all routes stale at once, by a
-number, and each is aimed anew when it is next used.
+A `Route` holds the link to an actor's owner (found by the ring, or by location for a spawned actor) and the remaining
+credit. A ref caches its route. A new view invalidates all routes at once by a version number, and each is resolved
+again on its next use.
 
-Messages without credit, or to a peer that is not connected, wait in their route, in order; what
-waits was certainly not sent, and goes to the new owner when the view changes.
+Messages without credit or a connection are queued in their route, in order. A queued message has not been sent, so it
+goes to the new owner when the view changes.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from .locations import Locations
 
 IDLE = 30.0
-"""Seconds after which a route that is not used is forgotten."""
+"""Seconds after which an unused route is dropped."""
 
 ADRIFT = 1.0
-"""Seconds that whoever has sent a call on to a node that is gone has, to hear of that and send it elsewhere."""
+"""Seconds a forwarding node gets to notice that the target node is gone and to reroute the call."""
 
 
 class Linked(Protocol):
-    """Who has the links: a node's peers, or a client's one."""
+    """A provider of links: a node's `Peers`, or a client's uplink."""
 
     def link(self, node_id: str) -> Link:
         """Return the link to a node."""
@@ -56,11 +56,11 @@ class Locator(Protocol):
 
     @property
     def nowhere(self) -> Link:
-        """The link of routes to actors whose place is being asked for: it is never up."""
+        """The placeholder link for actors that are being looked up. It is never connected."""
         ...
 
     def look_up(self, route: Route) -> None:
-        """Find out where a route leads; what waits in it is sent then."""
+        """Look up a route's actor, and then send the route's queued messages."""
         ...
 
     def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
@@ -69,15 +69,15 @@ class Locator(Protocol):
 
 
 def _is_counted(call: Call) -> bool:
-    """Whether a call waits for the ones before it, and has one answer within one limit."""
+    """Return whether a call counts towards an actor's load: it is neither a stream nor read-only."""
     return call.deadline < math.inf and not call.message.options.read_only
 
 
 class Routes:
-    """The routes of one node, and what waits in them."""
+    """One node's routes and their queued messages."""
 
     def __init__(self, node_id: str, calls: dict[int, Call], lease_watch: LeaseWatch) -> None:
-        """Start with no view; the node sets the loop and the parts before the first call."""
+        """Create an empty table. The attributes that are only declared here must be set before the first call."""
         self.loop: asyncio.AbstractEventLoop
         self.host: Host
         self.peers: Linked
@@ -86,7 +86,7 @@ class Routes:
         self.locations: Locations
         self.locator: Locator
         self.version = 1
-        """Grows with each view: a route of another version is stale."""
+        """Incremented with each view. A route with another version is stale."""
         self.view_number = 0
         self._node_id = node_id
         self._lease_watch = lease_watch
@@ -94,24 +94,24 @@ class Routes:
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
         self.has_registry = False
-        """Whether the places of spawned actors can be asked for; a client's node does that for it."""
+        """Whether spawned actors can be looked up. False on a client, whose gateway does the lookup."""
         self._tidier: asyncio.TimerHandle | None = None
         self.refused = 0
-        """Calls that were not sent, for their actors were too far behind to answer in time."""
+        """The number of messages refused because their actor was too overloaded to meet the deadline."""
 
     def __len__(self) -> int:
-        """Return how many there are."""
+        """Return the number of routes."""
         return len(self._routes)
 
-    # ---- aiming ------------------------------------------------------------------------------
+    # ---- resolving ---------------------------------------------------------------------------
 
     def to(self, type_name: str, key: Any, node: str | None) -> Route:
-        """Return the route to an actor, aimed at its present owner; `node` is where a spawned one runs.
+        """Return the route to an actor's current owner. `node` is the location hint of a spawned actor.
 
         Raises:
             Unreachable: If no member hosts the actor; certainty NOT_SENT.
         """
-        # By node, too: a client may name any, and must not lead others' calls there.
+        # The hint is part of the key, so that a client's false hint cannot redirect other callers.
         route = self._routes.get((type_name, key, node))
         if route is None:
             route = self._routes[type_name, key, node] = Route(self.host.kinds.named(type_name), key, node)
@@ -123,7 +123,7 @@ class Routes:
         return route
 
     def _aim(self, route: Route) -> None:
-        """Aim a route at the present owner, if the view has changed since."""
+        """Resolve a stale route to the actor's current owner."""
         if route.version == self.version:
             return
         owner = self._end_of(route)
@@ -150,34 +150,34 @@ class Routes:
             self._flush(route)
 
     def _end_of(self, route: Route) -> str | None:
-        """Return the id of the node that a route leads to; None if it is not known yet.
+        """Return the id of a route's target node, or None if it is not known yet.
 
-        A spawned actor has to be asked for; that of a class which was imported just now waits for the next view.
+        A spawned actor may need a lookup. An actor of a newly imported class has to wait for the next view.
         """
-        if route.node is None:  # most are of keyed actors, and have an owner
+        if route.node is None:  # a keyed actor, the common case
             kinds = self.host.kinds
             owner = kinds.owner_or_none(route.kind, route.key)
             if owner is None and kinds.is_coming(route.kind):
                 return None
             return owner or kinds.owner(route.kind, route.key, None)
-        if not self.has_registry or not is_spawned(route.key):  # or it leads to a node itself
+        if not self.has_registry or not is_spawned(route.key):  # on a client, or for a node-to-node call
             return self.host.kinds.owner(route.kind, route.key, route.node)
         return self.locations.of(route.kind.name, route.key, route.node)
 
     def found(self, type_name: str, key: Any) -> None:
-        """It is known now where a spawned actor is, or it may be elsewhere: aim its routes anew."""
+        """Invalidate the routes to a spawned actor whose location was found or may have changed."""
         for route in self._spawned.get((type_name, key), ()):
             route.version = -1
             if route.waiting:
                 self._reaim(route)
 
     def lost(self, type_name: str, key: Any) -> list[Route]:
-        """Return the routes to a spawned actor that is nowhere."""
+        """Return the unresolved routes to a spawned actor."""
         nowhere = self.locator.nowhere
         return [route for route in self._spawned.get((type_name, key), ()) if route.link is nowhere]
 
     def end(self, route: Route, error: CallError) -> None:
-        """Refuse what waits for a spawned actor that has ended; what was told is a dead letter."""
+        """Fail the messages queued for a spawned actor. Tells to a stopped actor become dead letters."""
         waiting, route.waiting = route.waiting, NOTHING
         route.version = -1
         for parcel in waiting:
@@ -187,7 +187,7 @@ class Routes:
             self._refuse(parcel, error)
 
     def view_changed(self, number: int) -> None:
-        """Aim every route anew that has something waiting; the others when they are next used."""
+        """Invalidate all routes, and immediately resolve those with queued messages."""
         self.version += 1
         self.view_number = number
         for route in list(self._routes.values()):
@@ -203,22 +203,22 @@ class Routes:
                 self._refuse(parcel, error)
 
     def _refuse_all(self, route: Route) -> None:
-        """Refuse what waits in a route: its peer is not connected, and this node serves nothing."""
+        """Fail a route's queued messages, because its peer is not connected and the lease is lost."""
         waiting, route.waiting = route.waiting, NOTHING
         for parcel in waiting:
             self._refuse(parcel, self._lease_watch.refusal(route.name, parcel.message.name))
 
     def go_on(self) -> None:
-        """The lease is back; peers that are back tell by their links."""
+        """Do nothing when the lease is regained: routes resume when their links reconnect."""
 
     def give_up(self) -> None:
-        """The lease is lost: refuse what waits for peers that are not connected."""
+        """Handle a lost lease: fail the messages queued for unconnected peers."""
         for route in list(self._routes.values()):
             if route.waiting and route.link is not None and not route.link.is_up:
                 self._refuse_all(route)
 
     def fenced(self) -> None:
-        """This run of the node is over: drop what its turns had still to say."""
+        """Fail the queued messages that turns sent before this node was fenced."""
         for route in self._routes.values():
             nested = [parcel for parcel in route.waiting if parcel.is_nested]
             for parcel in nested:
@@ -232,7 +232,7 @@ class Routes:
             call.fail(error)
 
     def forget(self, route: Route) -> bool:
-        """Forget a route unless something waits in it; a ref that still has it aims anew."""
+        """Drop a route unless it is still sending, and return whether it was dropped. Refs then resolve again."""
         if route.waiting or route.held:
             return False
         name = (route.kind.name, route.key, route.node)
@@ -260,16 +260,16 @@ class Routes:
     # ---- sending -----------------------------------------------------------------------------
 
     def send(self, route: Route, parcel: Parcel) -> None:
-        """Send a message, or let it wait behind the others in its route; under strain it may be refused."""
+        """Send or queue a message. An ask to an overloaded actor may be refused instead."""
         if route.strain is not None and not self._admits(route, route.strain, parcel):
             return
         route.wait(parcel)
         self._flush(route, parcel)
 
     def _flush(self, route: Route, latest: Parcel | None = None) -> None:
-        """Send what waits in a route, as far as there is credit; leave out what nobody waits for.
+        """Send a route's queued messages as credit allows, skipping abandoned ones.
 
-        `latest` is given if it is all that has changed since the last time.
+        Pass `latest` if that message is the only change since the last flush.
         """
         link = route.link
         waiting = route.waiting
@@ -282,10 +282,10 @@ class Routes:
         if route.kept:
             assert link is not None
             if link.is_held:
-                if latest is None or latest.is_nested:  # a long queue is not looked through for each that comes
+                if latest is None or latest.is_nested:  # avoids scanning a long queue for every new message
                     self._flush_nested(route)
                 self._lend(route, link)
-            else:  # under strain: what comes has been admitted
+            else:  # the actor is overloaded, and the queued messages have passed admission
                 route.credit, route.kept = route.kept, 0
                 self._send_waiting(route, link)
                 self._credit(route, route.credit + route.kept)
@@ -293,7 +293,7 @@ class Routes:
         self._send_waiting(route, link)
 
     def _send_waiting(self, route: Route, link: Link | None) -> None:
-        """Send what waits in a route."""
+        """Send queued messages until the credit runs out or a large message blocks the route."""
         waiting = route.waiting
         calls = self._calls
         strain = route.strain
@@ -302,7 +302,7 @@ class Routes:
             parcel = waiting.popleft()
             call = calls.get(parcel.number)
             if (
-                strain is not None  # then it may have waited here since it was admitted, and have no time left
+                strain is not None  # the call may have used up its time in the queue since admission
                 and call is not None
                 and not parcel.is_again
                 and _is_counted(call)
@@ -313,14 +313,14 @@ class Routes:
             if link is None or call is None or parcel.is_large:
                 route.credit -= self._leave(route, parcel)
                 continue
-            parcel.is_sent = True  # an ask, as most are: `_leave`, written out
+            parcel.is_sent = True  # `_leave` for a small ask, written out
             call.link = link
             call.parcel = parcel
             route.credit -= 1
             link.send(parcel.message, parcel.frame)
 
     def _flush_nested(self, route: Route) -> None:
-        """Send what running turns have to say, while new messages to the node are held back."""
+        """Send the queued messages of running turns, which are exempt from link backpressure."""
         nested = [parcel for parcel in route.waiting if parcel.is_nested]
         for parcel in nested:
             if route.kept <= 0 or route.held:
@@ -329,7 +329,7 @@ class Routes:
             route.kept -= self._leave(route, parcel)
 
     def _lend(self, route: Route, link: Link) -> None:
-        """Send the few new messages that an actor may have while its node holds them back; large ones wait."""
+        """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
         waiting = route.waiting
         while waiting and route.kept > 0 and not route.held:
             parcel = waiting[0]
@@ -342,12 +342,12 @@ class Routes:
                 link.loans.lend(route, size)
 
     def _is_awaited(self, parcel: Parcel) -> bool:
-        """Whether somebody still waits for a message to be sent."""
+        """Return whether a queued message's sender is still waiting."""
         is_taken = parcel.taken is not None and parcel.taken.done()
         return not is_taken and (parcel.number == 0 or parcel.number in self._calls)
 
     def _leave(self, route: Route, parcel: Parcel) -> int:
-        """Send a message whose turn it is; return the credit that it takes, nothing if it was not sent to a peer."""
+        """Send a dequeued message. Return the credit used: 1 if it went to a peer, otherwise 0."""
         link = route.link
         taken = parcel.taken
         call = self._calls.get(parcel.number)
@@ -363,7 +363,7 @@ class Routes:
             call.parcel = parcel
         if taken is not None:
             taken.set_result(None)
-        if link is None:  # this node became the owner while it waited
+        if link is None:  # this node became the owner while the message was queued
             frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
             self.incoming.message(None, route.kind, parcel.message, frame)
             return 0
@@ -375,40 +375,40 @@ class Routes:
         return 1
 
     def _credit(self, route: Route, credit: int) -> None:
-        """Give a route its credit, or set it aside."""
+        """Set a route's credit, hiding it from the fast path under backpressure or overload."""
         is_aside = route.strain is not None or (route.link is not None and route.link.is_held)
         route.credit, route.kept = (0, credit) if is_aside else (credit, 0)
 
     def hold(self, link: Link) -> None:
-        """Let new messages to a node wait: it has too many that wait there, or the line to it is full.
+        """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full.
 
-        What running turns send goes on (see `inflight`), and what is lent (see `loans`).
+        Messages from running turns (see `flow.in_flight`) and a trickle of others (see `flow.trickle`) are still sent.
         """
         for route in link.routes:
             self._credit(route, route.credit + route.kept)
 
     def lend(self, link: Link) -> None:
-        """Send what may be lent: the line to a node that holds was full, and is not any more."""
+        """Send the trickle that a peer accepts under backpressure, now that the send buffer has space again."""
         for route in list(link.routes):
             self._lend(route, link)
 
     def release(self, link: Link) -> None:
-        """Send them again."""
+        """Resume sending to a peer after backpressure ends."""
         for route in list(link.routes):
             self._credit(route, route.credit + route.kept)
             if route.waiting:
                 self._flush(route)
 
-    # ---- actors that have too much to do -----------------------------------------------------------
+    # ---- overloaded actors ---------------------------------------------------------------------
 
     def slow(self, slow: Collection[Call], late: Collection[Call], now: float) -> None:
-        """Calls wait for long, or for too long: from now on it is seen how far their actors are behind."""
+        """Start or update the load estimates of the actors that have slow or expired calls."""
         new: set[Route] = set()
         for call in (*slow, *late):
             route = call.route
             if route.strain is None and route.link is not None and _is_counted(call):
                 route.strain = RemoteLoad(now)
-                self._credit(route, route.credit + route.kept)  # so that all that is new comes by `send`
+                self._credit(route, route.credit + route.kept)  # forces new messages through `send`
                 new.add(route)
         for call in late:
             if call.route.strain is not None and _is_counted(call):
@@ -419,16 +419,16 @@ class Routes:
                     call.route.strain.count(call)
 
     def crowded(self, route: Route, now: float) -> RemoteLoad:
-        """Tellers wait for long: from now on it is seen how quickly they find room; return what sees it."""
+        """Return a route's load estimate for tells, creating it if necessary."""
         if route.crowd is None:
             route.crowd = RemoteLoad(now)
         return route.crowd
 
     def admit_teller(self, route: Route, parcel: Parcel, limit: float) -> None:
-        """Count a told message that has to wait for room.
+        """Admit and count a tell that has to wait for mailbox space.
 
         Raises:
-            MailboxFull: If it would not find any within its limit, in seconds.
+            MailboxFull: If space is not expected within `limit` seconds.
         """
         crowd, now = route.crowd, monotonic()
         assert crowd is not None, "who is not crowded admits all"
@@ -442,7 +442,7 @@ class Routes:
             crowd.count_teller(parcel.taken)
 
     def _admits(self, route: Route, strain: RemoteLoad, parcel: Parcel) -> bool:
-        """Return whether a message is to be sent to an actor under strain; it is refused if not."""
+        """Return whether to send a message to an overloaded actor. If not, fail the message."""
         call = self._calls.get(parcel.number)
         now = monotonic()
         if strain.is_over(now):
@@ -457,7 +457,10 @@ class Routes:
         return True
 
     def _in_time(self, route: Route, strain: RemoteLoad, parcel: Parcel, call: Call, behind: int) -> bool:
-        """Return whether there is time for a call, of which so many under way are not ahead; it is refused if not."""
+        """Return whether a call can meet its deadline, and fail it if not.
+
+        `behind` counted calls are not ahead of it.
+        """
         now = monotonic()
         left = call.deadline - now
         if strain.admits(left, now, behind):
@@ -467,13 +470,13 @@ class Routes:
         return False
 
     def bulk_sent(self, route: Route, link: Link) -> None:
-        """A large message has left whole: those behind it may follow."""
+        """Send the messages that were queued behind a large message."""
         if route.link is link and route.held:
             route.held -= 1
             self._flush(route)
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:
-        """A peer has found room for `count` messages to an actor; `node` is where a spawned one runs."""
+        """Add credit for `count` messages to an actor's route. `node` is the node of a spawned actor."""
         if node is not None and self.has_registry:
             routes = [route for route in self._spawned.get((kind_name, key), ()) if route.link is link]
             route = min(routes, key=lambda route: route.credit + route.kept, default=None)
@@ -486,17 +489,17 @@ class Routes:
             if route.waiting:
                 self._flush(route)
 
-    # ---- peers come and go -----------------------------------------------------------------------
+    # ---- connection changes --------------------------------------------------------------------
 
     def link_up(self, link: Link) -> None:
-        """A peer is connected: what waited for it is sent."""
+        """Send the messages that were queued for a newly connected peer."""
         for route in list(link.routes):
             self._credit(route, wire.WINDOW)
             route.held = 0
             self._flush(route)
 
     def link_down(self, link: Link, why: str) -> None:
-        """A connection has ended: calls under way on it have an unknown fate."""
+        """Resend or fail the calls that were pending on a closed connection."""
         for route in link.routes:
             route.credit = route.kept = 0
             route.held = 0
@@ -511,7 +514,7 @@ class Routes:
             link.connect_soon()
 
     def _lose(self, number: int, call: Call, node: str, why: str) -> None:
-        """End a call of which nobody knows whether it has run."""
+        """Fail a call that may or may not have run."""
         del self._calls[number]
         call.fail(
             Unreachable(
@@ -525,13 +528,16 @@ class Routes:
         )
 
     def peer_gone(self, link: Link) -> None:
-        """A member is gone to which this node was not connected: calls may have been sent on to it by others."""
+        """Resend or fail the calls that were forwarded to a removed member that was not connected."""
         for number, call in list(self._calls.items()):
             if call.link is link and not call.is_waiting:
                 self._adrift(number, call, link.peer)
 
     def _adrift(self, number: int, call: Call, node: str) -> None:
-        """A call was sent on to a node that is gone: it is lost, or its sender still has it and sends it elsewhere."""
+        """Resend a call that was forwarded to a removed node if that is safe.
+
+        Otherwise fail it after `ADRIFT` seconds, unless the forwarding node has rerouted it.
+        """
         if call.parcel is not None and self._may_run_again(call):
             self._again(call)
             return
@@ -544,7 +550,7 @@ class Routes:
         self.loop.call_later(ADRIFT, lose)
 
     def _may_run_again(self, call: Call) -> bool:
-        """Whether a call may be sent twice: a read-only one, or one that a durable actor knows by its key."""
+        """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
         message, sent = call.message, call.parcel
         if message.streams:
             return False
@@ -556,7 +562,7 @@ class Routes:
         return frame[0] == wire.REQUEST_X and frame[6][6] is not None
 
     def _again(self, call: Call) -> None:
-        """Send a call again: to the same owner once it is back, or to the next."""
+        """Resend a call, to the same owner once it reconnects or to the next owner."""
         sent = call.parcel
         frame, buffers = (sent.frame, sent.buffers) if isinstance(sent, Parcel) else (sent, None)
         assert frame is not None
@@ -564,20 +570,20 @@ class Routes:
         parcel.is_again = True
         call.route.wait(parcel)
         self._reaim(call.route)
-        self._flush(call.route)  # a route that was not stale is as it was
+        self._flush(call.route)  # resolving flushes only a stale route
 
     # ---- forwarding ----------------------------------------------------------------------------
 
     def forward(
         self, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None = None, to: str | None = None
     ) -> None:
-        """Send a message that waited here, or arrived here, on to the actor's owner; `to` is a spawned one's node.
+        """Forward a queued or received message to the actor's owner. `to` is the node of a spawned actor.
 
-        The answer goes straight to whoever asked, who is told on whom it depends now. If it cannot travel to the
-        owner, whoever asked is told that; see `Onward`.
+        The owner replies directly to the caller, whose node is sent a MOVED frame. If the message cannot be encoded for
+        the owner, the caller gets an error; see `Onward`.
 
         Raises:
-            Unreachable: If nobody owns the actor, or the message was sent on too often.
+            Unreachable: If the actor has no owner, or the message has been forwarded too often.
         """
         message, args, kwargs, sink, number, deadline, chain, trace = envelope
         if isinstance(sink, Remembered):
@@ -604,7 +610,7 @@ class Routes:
             if sink == self.sink:
                 if number in self._calls:
                     self._calls[number].link = link
-            else:  # also if it owns the actor itself by now: its call must not end with the connection to this node
+            else:  # even if the caller's node is the new owner: its call must survive losing the link to this node
                 self.peers.link(sink.peer).send_frame([wire.MOVED, number, owner, self.view_number])
         if not link.is_up:
             link.backlog.append(parcel)
@@ -615,7 +621,7 @@ class Routes:
             link.send(parcel.message, parcel.frame)
 
     def moved(self, number: int, node: str, view: int) -> None:
-        """A call of ours was forwarded under a view: its answer now depends on another node."""
+        """Record that a peer forwarded a pending call to `node` under view number `view`."""
         call = self._calls.get(number)
         if call is not None and node not in self.host.kinds.members and view < self.view_number:
             self._adrift(number, call, node)
@@ -628,7 +634,7 @@ class Routes:
                 self.found(route.kind.name, route.key)
 
     def stop(self, why: str) -> None:
-        """Refuse what still waits."""
+        """Fail all queued messages with `NodeStopped`."""
         self.version += 1
         if self._tidier is not None:
             self._tidier.cancel()

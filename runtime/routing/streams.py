@@ -18,15 +18,16 @@ if TYPE_CHECKING:
 
 
 class Inflow(AsyncIterator[Any]):
-    """The reader's side: what ``ref.count_to(3)`` returns. Asked for at the first item.
+    """The async iterator returned by calling a streaming handler, such as ``ref.count_to(3)``.
 
-    It closes on `aclose()`, when it is collected, and when the reading task is cancelled.
+    The request is sent on the first iteration. The stream closes on `aclose()`, on garbage collection, and when the
+    reading task is cancelled.
     """
 
     def __init__(
         self, router: Router, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
-        """Keep the call; nothing is sent yet."""
+        """Store the call without sending it."""
         self._router = router
         self._call = (ref, message, args, kwargs)
         self._items: deque[Any] = deque()
@@ -38,7 +39,7 @@ class Inflow(AsyncIterator[Any]):
         self._ended = False
         self.held = (ref._type_name, ref._key)
         self.holder: object = None
-        """Who holds the actor's turn through this stream, if it does."""
+        """The task or turn that occupies the actor through this stream, if any."""
 
     def __aiter__(self) -> Inflow:
         """Return itself."""
@@ -48,9 +49,9 @@ class Inflow(AsyncIterator[Any]):
         """Return the next item.
 
         Raises:
-            StopAsyncIteration: When the stream has ended.
-            CallTimeout: When the handler yields nothing for the ask's limit.
-            CallError: When the stream was lost.
+            StopAsyncIteration: If the stream has ended.
+            CallTimeout: If the handler yields nothing within the call's timeout.
+            CallError: If the stream was lost.
         """
         if not self._number and not self._ended:
             self._number = self._router.open_stream(self, *self._call)
@@ -80,7 +81,7 @@ class Inflow(AsyncIterator[Any]):
         return self._items.popleft()
 
     async def aclose(self) -> None:
-        """End the stream at its owner, too; any number of times."""
+        """Close the stream and cancel its handler. Safe to call repeatedly."""
         if not self._ended:
             self._finish()
             if self._number:
@@ -88,24 +89,24 @@ class Inflow(AsyncIterator[Any]):
         self._items.clear()
 
     async def asend(self, value: None) -> Any:
-        """Return the next item; a stream takes no values."""
+        """Return the next item. `value` must be None."""
         if value is not None:
             raise TypeError("a streamed reply takes no values")
         return await self.__anext__()
 
     async def athrow(self, *error: Any) -> Any:
-        """Close the stream and raise the error here; it does not travel."""
+        """Close the stream and raise the error locally. The handler does not receive it."""
         await self.aclose()
         raise error[-1] if isinstance(error[-1], BaseException) else error[0]
 
     def __del__(self) -> None:
-        """Close when nobody holds the iterator any more."""
+        """Close the stream when the iterator is garbage-collected."""
         if self._number and not self._ended:
             self._ended = True
             self._router.abandon_later(self._number, self.holder)
 
     def feed(self, item: Any) -> None:
-        """Take an item that has arrived; an owner that sends more than there is room for is left."""
+        """Buffer a received item. Fail the stream if the producer overruns its window."""
         if len(self._items) >= 2 * WINDOW:
             self._items.clear()
             self.fail(CallError("the stream's owner sent more items than it was asked for", certainty=MAYBE_EXECUTED))
@@ -115,12 +116,12 @@ class Inflow(AsyncIterator[Any]):
         self._rouse()
 
     def fail(self, error: BaseException) -> None:
-        """End with an error, after the items that have arrived."""
+        """Raise `error` in the consumer after the buffered items."""
         self._error = error
         self._rouse()
 
     def end(self) -> None:
-        """End, after the items that have arrived."""
+        """End the stream after the buffered items."""
         self._finish()
         self._rouse()
 
