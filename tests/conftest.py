@@ -24,6 +24,11 @@ _IS_WORKER = "PYTEST_XDIST_WORKER" in os.environ
 """Whether this is one of several processes that run tests."""
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Silence a false alarm: Hypothesis looks for the owner of its own generator, and cannot see frozen objects."""
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not import a wholly slow file in a quick run: its imports may be heavy, or not installed."""
     if config.getoption("markexpr") != "not slow" or not collection_path.match("test_*.py"):

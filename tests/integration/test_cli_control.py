@@ -202,7 +202,7 @@ async def test_whoever_believes_anybody_gets_nothing_but_a_refusal(node: Node, t
         "UNKNOWN_CA": asker(node, new_key(1)).dialling(CONTROL),
         "UNKNOWN_CA ": of_client,
         "of cluster 'elsewhere', and this is cluster": asker(node, cluster="elsewhere").dialling(CONTROL),
-        "the TLS handshake was about None": asker(node).dialling(LINKS),
+        "the TLS handshake negotiated None": asker(node).dialling(LINKS),
     }
     for said, context in dialling.items():
         assert context is not None
