@@ -243,6 +243,8 @@ def rotate(options: QueryOptions, file: str | None, all_steps: bool, wait: float
                 rotation.refuse(lagging)
             rotation.step()
             return
+        if next_step(rotation.secret) is not Step.ADD:  # an earlier rotation was left unfinished
+            run(rotation.caught_up(wait))
         while True:
             step = rotation.step()
             run(rotation.caught_up(wait))

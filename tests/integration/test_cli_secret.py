@@ -144,6 +144,9 @@ async def test_all_gives_up_on_who_never_catches_up_and_says_who(shop: Shop) -> 
         ready = await up.ready()
         at = ("--node", ready["address"], "--all", "--wait", "1")
         code, out, err = await shop.say("secret", "rotate", str(path), *at)
+        unfinished = path.read_bytes()
+        assert (await shop.say("secret", "rotate", str(path), *at))[0] == 1
+        assert path.read_bytes() == unfinished  # a second run takes no step while the node lags
     assert code == 1
     assert "added the new key" in out
     assert f"{ready['node']} ({ready['address']}) does not accept the new key" in err
