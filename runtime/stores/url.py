@@ -20,6 +20,8 @@ from ringcast.errors import ConfigError
 __all__ = ["Url", "host_and_port"]
 
 _QUERY = re.compile(r"\?((?:[A-Za-z_][\w.-]*=[^&?]*(?:&|$))*)$")
+_TAKES_AT = re.compile(r"(user|pass|host|dbname|options|ssl|\w+_name|\w+\.)\w*=")
+"""Parameters whose values may contain a raw ``@``."""
 _HOST = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]]*))(?::(\d*))?")
 
 
@@ -106,7 +108,7 @@ def _parts(scheme: str, rest: str) -> tuple[str | None, str, str, str]:
     """Split a URL into credentials, hosts, path and query, without decoding them."""
     found = _QUERY.search(rest)
     before, query = (rest, "") if found is None else (rest[: found.start()], found[1])
-    if "@" not in before and "@" in query and not _is_place(before):
+    if "@" not in before and "@" in query and (not _is_place(before) or _continues_password(before, query)):
         before, query = rest, ""  # the ? is part of the password
     credentials, at, place = before.rpartition("@")
     if at and "/" in credentials:
@@ -125,3 +127,8 @@ def _parts(scheme: str, rest: str) -> tuple[str | None, str, str, str]:
 
 def _is_place(text: str) -> bool:
     return all(_HOST.fullmatch(one) for one in text.partition("/")[0].split(","))
+
+
+def _continues_password(before: str, query: str) -> bool:
+    """Return whether ``name:123?a=b@host`` is a user and password rather than a host, port and parameters."""
+    return ":" in before and any("@" in part and not _TAKES_AT.match(part) for part in query.split("&"))

@@ -11,6 +11,7 @@ from redis.asyncio import Redis
 
 from ringcast.errors import ConfigError, StoreError
 from ringcast.runtime.stores import Claim, store_at
+from ringcast.runtime.stores.url import Url
 from tests.servers import Server
 
 
@@ -137,3 +138,10 @@ def test_a_connection_string_that_is_no_url_does_not_show_its_password(address: 
     with pytest.raises(ConfigError, match="it takes memory:") as caught:
         store_at(address)
     assert "hidden" not in str(caught.value)
+
+
+@pytest.mark.parametrize("password", ["123?a=b", "?a=b&c=d"])
+def test_a_password_that_looks_like_a_port_and_parameters_is_a_password(password: str) -> None:
+    url = Url(f"postgresql://shop:{password}@db/orders")
+    assert (url.password, repr(url)) == (password, "postgresql://db/orders")
+    assert Url("postgresql://db:123?user=ann@shop").query == {"user": "ann@shop"}
