@@ -1,26 +1,21 @@
-"""The keeper: what a member decides about the spawned actors whose rows it leads. A pure core.
+"""Decisions about the spawned actors whose registry rows one member leads. No I/O and no clock.
 
-It is told which views there are, what others ask, and what became of what it has ordered, and returns
-effects. It starts nothing itself. The rules:
+`Leader` takes views, requests and the results of earlier effects, and returns new effects (`decisions`). The rules:
 
-* One row for each class and path: who spawns a name that lives gets the row that is there.
-* A row is written before its actor is started, and its actor is started only once all copies are there;
-  so at most one node is told to run it under one view.
-* A row whose host is in no view any more gets another host, unless its actor is TEMPORARY or belongs to
-  its node: that one has ended, "lost". Nobody counts these restarts.
-* Supervisors come before their children: a lost child waits until its supervisor's actor is there again.
-  If that one has ended, it does not wait. Children that nobody has named end with the activation of their
-  parent; so when a parent is lost, those are stopped.
-* A row without a host that fits waits, with the reason, and is looked at again with each view.
-* A leader that knows its partition only now asks each host to run what it should: who has it already
-  says so.
-* What an actor notes for its next place is answered for when all copies have it, too.
-* An actor that has ended is answered for when all copies know it. Then its row is forgotten.
+* There is one row per class and path. Spawning the name of a live actor returns the existing row.
+* An actor starts only after all replicas have its row, so at most one node is told to run it in one view.
+* A row whose host has left the view gets a new host; this does not count towards any restart limit. A TEMPORARY or
+  node-local actor ends instead, with the reason "lost".
+* A lost child waits until its supervisor is running again or has ended. Unnamed children end with their parent's
+  activation, so they are stopped when the parent is lost.
+* A row without a suitable host waits, and placement is retried in each new view.
+* A new leader of a partition tells each host to start its actors. The host confirms those that already run.
+* A change to an actor's notes is acknowledged once all replicas have it.
+* An actor's end is acknowledged once all replicas have it. The row is then deleted.
 
-What it may not lead is `Moved`: who asks looks at the view again.
+A request for a row that this member does not lead gets `Moved`, and the caller looks up the leader again.
 
-Not decided here: which host (the shell chooses by placement, loads and labels), at which pace a host
-starts its actors (that is the host's), and what a supervisor does (family).
+`host_choice` picks hosts, `starting` limits the restart rate, and `supervision.children` has the supervision rules.
 """
 
 from __future__ import annotations
@@ -55,14 +50,14 @@ __all__ = [
 ]
 
 LEAVES = "the node leaves"
-"""Why a node does not start an actor that is better off elsewhere; its spawner hears nothing of that."""
+"""The reason that a leaving node gives for refusing a start. Placement is retried, and the spawner sees no error."""
 
 PLACE_AGAIN = 1.0
-"""Seconds after which a row that has found no host, or was refused, is looked at again."""
+"""Seconds until placement is retried for a row that found no host, or whose host refused it."""
 
 
 class Phase(enum.Enum):
-    """Where a row that this member leads is on its way; one that runs has none."""
+    """The pending step of a row that this member leads. A running, fully replicated actor has no phase."""
 
     WAITING = "its supervisor is not there yet"
     PLACING = "a node is chosen"
@@ -74,7 +69,7 @@ class Phase(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """A spawn has its row. `is_new` is false if the actor was there before."""
+    """Reply to a spawn, with the actor's row. `is_new` is false if the actor already existed."""
 
     row: Row
     is_new: bool
@@ -82,33 +77,33 @@ class Claimed:
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """The actor is at that run of a node."""
+    """Reply: the actor runs on this node incarnation."""
 
     host: Identity
 
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """The actor has ended, or never had a row; `reason` is None if nothing is known of it."""
+    """Reply: the actor has ended or never had a row. `reason` is None if the actor is unknown."""
 
     reason: str | None
 
 
 @dataclass(frozen=True, slots=True)
 class Unplaced:
-    """The actor could not be started; its row is gone again."""
+    """Reply: the actor could not be started, and its row is removed."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """All copies of the row have what the actor has noted."""
+    """Reply: all replicas have the actor's notes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """This member does not lead the row."""
+    """Reply: look up the leader and retry, for example because this member does not lead the row."""
 
 
 Reply = Claimed | Located | Gone | Unplaced | Noted | Moved
@@ -116,7 +111,7 @@ Reply = Claimed | Located | Gone | Unplaced | Noted | Moved
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Answer whoever asked under this token."""
+    """Effect: reply to the request that `token` identifies."""
 
     token: int
     reply: Reply
@@ -124,7 +119,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Choose a host for this row, and say so with `placed`; `is_new` if it never had one."""
+    """Effect: choose a host for a row, then call `Leader.placed`. `is_new` marks the first attempt."""
 
     row: Row
     is_new: bool
@@ -132,14 +127,14 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """Have a node run these, and say with `begun` what became of it.
+    """Effect: tell a node to start actors, then pass the results to `Leader.begun`.
 
     Attributes:
-        host: The node's run.
-        rows: What it is to run.
-        kin: Named children, by parent, that a parent among the rows finds.
-        held: Those of the rows that are made, and started only when their supervisor says so.
-        is_restart: Whether there are some among them that ran before: many may come at once.
+        host: The node incarnation.
+        rows: The actors to start.
+        children: The existing named children of these actors, by parent.
+        held: The actors that get a cell now, but start only on their supervisor's request.
+        is_restart: Whether any of the actors ran before. Restarts come in bursts, so they are rate-limited.
     """
 
     host: Identity
@@ -151,7 +146,7 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """Have this actor stopped for good where it runs."""
+    """Effect: tell an actor's host to stop the actor permanently."""
 
     row: Row
 
@@ -160,15 +155,15 @@ Effect = Send | Answer | Place | Begin | Stopping
 
 
 class Leader:
-    """Decides about the rows that one member leads."""
+    """The state machine for the rows that one member leads."""
 
     def __init__(self, node_id: str) -> None:
-        """Start with nothing, and without a view."""
+        """Start with no rows and no view."""
         self.copies = Replicas(node_id)
         self.why: dict[RowId, str] = {}
-        """Why a row has no host; for people."""
+        """The human-readable reason why a row has no host."""
         self.restarts = 0
-        """Rows that were given another host because theirs was lost or left."""
+        """The number of rows that were placed again because their host was lost or left."""
         self._runs: frozenset[Identity] = frozenset()
         self._phases: dict[RowId, Phase] = {}
         self._led: frozenset[int] = frozenset()
@@ -188,7 +183,7 @@ class Leader:
     # ---- views -----------------------------------------------------------------------------------
 
     def clear(self) -> list[Effect]:
-        """Forget everything, because this run is over; whoever waits asks elsewhere."""
+        """Drop all state at the end of this node's incarnation. Pending requests get `Moved`."""
         tokens = self._all_tokens()
         self.copies.clear()
         self._phases.clear()
@@ -219,7 +214,7 @@ class Leader:
         self.why.clear()
 
     def install(self, view: View, now: float) -> list[Effect]:
-        """Follow a view; whoever waits for an answer asks again."""
+        """Apply a new view. Pending requests get `Moved`, so their callers retry."""
         old = self.copies.view
         if old is not None and old.lineage != view.lineage:
             effects = self.clear()
@@ -242,11 +237,11 @@ class Leader:
         return effects
 
     def receive(self, word: Word, sender: str, now: float) -> list[Effect]:
-        """React to another keeper's word."""
+        """Handle a replication message from another member."""
         return self._carry_on(self.copies.receive(word, sender, now), now)
 
     def excuse(self, node: str, now: float) -> list[Effect]:
-        """Wait for nothing from a member under this view: its credential is limited, or has ended."""
+        """Stop waiting, in this view, for a member whose credential is limited or no longer valid."""
         return self._carry_on(self.copies.excuse(node), now)
 
     def _carry_on(self, copied: Iterable[CopyEffect], now: float) -> list[Effect]:
@@ -262,13 +257,13 @@ class Leader:
         return effects
 
     def _settled(self, partition: int, now: float) -> list[Effect]:
-        """This member leads a partition, and knows it: see what is to be done for each row."""
+        """Check each row of a partition that has just settled, then handle the queued requests."""
         was_led = partition in self._led
         self._led |= {partition}
         effects: list[Effect] = []
         rows = self.copies.copies[partition].rows
         for row in sorted(rows.values(), key=lambda row: (row.id[1].count("/"), row.version)):
-            if row.id in rows:  # else one above it has taken it along
+            if row.id in rows:  # it may have been removed together with an ancestor
                 effects += self._look_at(rows[row.id], was_led, now)
         for ask in self._queued.pop(partition, ()):
             effects += ask(now)
@@ -292,13 +287,13 @@ class Leader:
         return []
 
     def _lost(self, row: Row, now: float) -> list[Effect]:
-        """The run of a node where an actor lived is over."""
+        """End or relocate an actor whose host has left the view."""
         if row.restart is TEMPORARY or row.is_local:
             return self._end(row, "lost", now)
         return [*self._orphan(row, now), *self._place(row, now)]
 
     def _orphan(self, parent: Row, now: float) -> list[Effect]:
-        """The activation of a parent is lost: its children that nobody has named go, and what is below them."""
+        """Stop the unnamed children of a lost parent, and their descendants."""
         effects: list[Effect] = []
         copy = self.copies.copies[parent.partition]
         for child_id in tuple(copy.children.get(parent.id, ())):
@@ -309,7 +304,7 @@ class Leader:
         if row.ended is not None:
             return []
         if row.host in self._runs:
-            return [Stopping(row)]  # it stops its own children, and reports
+            return [Stopping(row)]  # the actor stops its own children and reports its end
         copy = self.copies.copies[row.partition]
         effects = self._end(row, "stopped", now)
         for child_id in tuple(copy.children.get(row.id, ())):
@@ -319,7 +314,7 @@ class Leader:
     # ---- questions -------------------------------------------------------------------------------
 
     def _ask(self, row_id: RowId, token: int, ask: Callable[[float], list[Effect]], now: float) -> list[Effect] | None:
-        """Return None if the question can be answered now; else it is for somebody else, or waits."""
+        """Redirect or defer a request unless its partition is settled here; return None if it is."""
         partition = partition_of_path(row_id[1])
         if self.copies.view is None or not self.copies.leads(partition):
             return [Answer(token, Moved())]
@@ -332,20 +327,20 @@ class Leader:
         return effects
 
     def claim(self, token: int, wish: Row, now: float, *, is_held: bool = False) -> list[Effect]:
-        """Make a row, or find the one that lives; answered when the actor is there, or waits for a host.
+        """Create a row or find the existing one. Reply once the actor is on its host, or has to wait for a host.
 
         Args:
-            token: Names the question.
-            wish: The row as its spawner wants it; with a host for an actor that belongs to that node.
-            now: The time.
-            is_held: Whether the actor is made, and started when its supervisor says so.
+            token: Identifies the request.
+            requested: The row that the spawner proposes. Only a node-local actor has its host set.
+            now: Monotonic seconds.
+            is_held: Whether the actor starts only on its supervisor's request.
         """
         late = self._ask(wish.id, token, lambda now: self.claim(token, wish, now, is_held=is_held), now)
         if late is not None:
             return late
         row = self.copies.row(wish.id)
         if row is not None and row.ended is not None:
-            return [Answer(token, Moved())]  # its name is free in a moment
+            return [Answer(token, Moved())]  # the name is about to become free
         self._claims.setdefault(wish.id, {})[token] = wish.claim
         if row is not None:
             is_there = not self._is_on_its_way(row.id) or (row.id in self.why and row.host is None)
@@ -361,7 +356,7 @@ class Leader:
         return [Place(row, is_new=True)]
 
     def where(self, token: int, row_id: RowId, now: float, *, or_end: bool = False) -> list[Effect]:
-        """Say where an actor is, once it is somewhere; with `or_end` one that is nowhere is ended for good."""
+        """Reply with an actor's host once it has one. With `or_end`, end an actor that has no host."""
         late = self._ask(row_id, token, lambda now: self.where(token, row_id, now, or_end=or_end), now)
         if late is not None:
             return late
@@ -377,7 +372,7 @@ class Leader:
         return []
 
     def ended(self, token: int, row_id: RowId, host: Identity, reason: str, now: float) -> list[Effect]:
-        """An actor has ended for good on its host; answered when all copies know."""
+        """Record that an actor has ended permanently. Reply once all replicas have the change."""
         late = self._ask(row_id, token, lambda now: self.ended(token, row_id, host, reason, now), now)
         if late is not None:
             return late
@@ -388,7 +383,7 @@ class Leader:
         return self._end(row, reason, now) if row.ended is None else []
 
     def released(self, token: int, row_id: RowId, host: Identity, now: float) -> list[Effect]:
-        """A node that leaves has stopped an actor, to be started elsewhere; answered when it is there."""
+        """Relocate an actor that a leaving node has stopped. Reply once the actor is on its new host."""
         late = self._ask(row_id, token, lambda now: self.released(token, row_id, host, now), now)
         if late is not None:
             return late
@@ -405,7 +400,7 @@ class Leader:
         return self._place(row, now)
 
     def noted(self, token: int, row_id: RowId, host: Identity, notes: Notes, now: float) -> list[Effect]:
-        """An actor notes for its next place; answered when all copies have that, or if it is there no more."""
+        """Store an actor's notes. Reply once all replicas have them, or with `Gone` if the actor is not on `host`."""
         late = self._ask(row_id, token, lambda now: self.noted(token, row_id, host, notes, now), now)
         if late is not None:
             return late
@@ -413,11 +408,11 @@ class Leader:
         if row is None or row.ended is not None or row.host != host:
             return [Answer(token, Gone(None))]
         self._noters.setdefault(row_id, {})[token] = None
-        self._phases.setdefault(row_id, Phase.NOTING)  # else it is on its way, and goes on
+        self._phases.setdefault(row_id, Phase.NOTING)  # a pending placement or start keeps its phase
         return self._carry_on(self.copies.write(replace(self._next(row, host=host), notes=notes)), now)
 
     def give_up(self, token: int) -> None:
-        """Nobody waits for this answer any more."""
+        """Drop a request whose caller has stopped waiting."""
         for waiting in (self._claims, self._waiters, self._leavers, self._noters):
             for row_id in [row_id for row_id, tokens in waiting.items() if token in tokens]:
                 del waiting[row_id][token]
@@ -425,7 +420,7 @@ class Leader:
     # ---- what became of orders -------------------------------------------------------------------
 
     def placed(self, row_id: RowId, host: Identity | None, why: str, now: float) -> list[Effect]:
-        """A host was chosen for a row; None if there is none that fits, for the reason `why`."""
+        """Handle the result of `Place`. If no node is suitable, `host` is None and `why` has the reason."""
         row = self.copies.row(row_id)
         if row is None or self._phases.get(row_id) is not Phase.PLACING:
             return []
@@ -439,7 +434,7 @@ class Leader:
         return [*leaving, *(self._write(self._next(row, host=None), now) if self._claims.get(row_id) else [])]
 
     def unplaceable(self, row_id: RowId, why: str, now: float) -> list[Effect]:
-        """An actor that never ran cannot run anywhere: whoever wanted it is told."""
+        """End a new actor that no node can run, and reply `Unplaced` to its spawners."""
         row = self.copies.row(row_id)
         if row is None or row.ended is not None:
             return []
@@ -447,7 +442,7 @@ class Leader:
         return [*answers, *self._end(row, "stopped", now)]
 
     def begun(self, host: Identity, outcomes: Mapping[RowId, str | None], now: float) -> list[Effect]:
-        """A node has done as `Begin` says: None for each actor that is there, else why it is not."""
+        """Handle the result of `Begin`: for each actor, None on success or the reason for the failure."""
         self._starting.pop(host, None)
         effects: list[Effect] = []
         for row_id, why in outcomes.items():
@@ -465,7 +460,7 @@ class Leader:
         return effects
 
     def unanswered(self, host: Identity) -> None:
-        """A node did not say what became of a `Begin`: it is told again."""
+        """Queue the rows of an unanswered `Begin` for another attempt."""
         for row in self._still_to_start(self._starting.pop(host, frozenset()), host):
             self._start(row)
 
@@ -488,7 +483,7 @@ class Leader:
         return [Answer(token, Claimed(row, claim == row.claim)) for token, claim in claims.items()]
 
     def _release_children(self, row_id: RowId, now: float) -> list[Effect]:
-        """A supervisor is there, or will not be: its lost children wait no more."""
+        """Place the lost children of a supervisor that is now running or has ended."""
         copy = self.copies.copies[partition_of_path(row_id[1])]
         effects: list[Effect] = []
         for child_id in tuple(copy.children.get(row_id, ())):
@@ -499,7 +494,7 @@ class Leader:
     # ---- the way of a row ------------------------------------------------------------------------
 
     def _is_on_its_way(self, row_id: RowId) -> bool:
-        """Whether an actor is yet to be where its row says."""
+        """Return whether an actor is being placed, started or ended."""
         return self._phases.get(row_id, Phase.NOTING) is not Phase.NOTING
 
     def _next(self, row: Row, *, host: Identity | None, ended: str | None = None) -> Row:
@@ -512,7 +507,7 @@ class Leader:
         return self._carry_on(self.copies.write(row), now)
 
     def _place(self, row: Row, now: float) -> list[Effect]:
-        """Look for a host, once the supervisor is there."""
+        """Request a host for a row, unless the row has to wait for its supervisor."""
         above = None if row.parent_id is None else self.copies.row(row.parent_id)
         if above is not None and above.ended is None and self._is_on_its_way(above.id):
             self._phases[row.id] = Phase.WAITING
@@ -522,7 +517,7 @@ class Leader:
         return [Place(row, is_new=False)]
 
     def _kept(self, kept: IsKept, now: float) -> list[Effect]:
-        """All copies have a row: go on with what it says."""
+        """Advance a row to its next phase now that all replicas have it."""
         row = self.copies.row(kept.id)
         assert row is not None and row.version == kept.version, "what is kept is what was written last"  # noqa: PT018
         if row.ended is not None:
@@ -546,7 +541,7 @@ class Leader:
         self._to_start.setdefault(row.host, {})[row.id] = None
 
     def _end(self, row: Row, reason: str, now: float) -> list[Effect]:
-        """Write that an actor has ended; whoever would start it asks again."""
+        """Write that an actor has ended. Pending spawns of its name get `Moved` and retry."""
         tokens = self._claims.pop(row.id, {})
         self._fresh.discard(row.id)
         self._held.discard(row.id)
@@ -556,7 +551,7 @@ class Leader:
         return [*answers, *self._write(self._next(row, host=row.host, ended=reason), now)]
 
     def _over(self, row: Row, now: float) -> list[Effect]:
-        """All copies know that an actor has ended."""
+        """Delete an ended row that all replicas have acknowledged, and reply to the pending requests."""
         gone = Gone(row.ended)
         tokens = [
             *self._ends.pop(row.id, ()),
@@ -571,7 +566,7 @@ class Leader:
     # ---- time ------------------------------------------------------------------------------------
 
     def flush(self) -> list[Effect]:
-        """Send what was written since the last time, and have nodes start what they may."""
+        """Return the unsent writes, and one batch of starts for each host that has none in flight."""
         effects: list[Effect] = [effect for effect in self.copies.flush() if isinstance(effect, Send)]
         for host in sorted(self._to_start.keys() - self._starting.keys()):
             waiting = list(self._to_start.pop(host))
@@ -592,7 +587,7 @@ class Leader:
         return tuple(replace(child, spec=b"") for child in children if child.ended is None and child.is_named)
 
     def tick(self, now: float) -> list[Effect]:
-        """Say again what was not answered, and look again for hosts."""
+        """Resend unanswered messages and retry the placements that are due."""
         effects = self._carry_on(self.copies.tick(now), now)
         due = sorted(row_id for row_id, at in self._again_at.items() if at <= now)
         self._again_at = {row_id: at for row_id, at in self._again_at.items() if at > now}
@@ -600,20 +595,20 @@ class Leader:
         return [*effects, *(Place(row, is_new=False) for row in rows if row is not None)]
 
     def next_deadline(self) -> float:
-        """Return when `tick` must be called again at the latest."""
+        """Return the latest time for the next call of `tick`."""
         return min(self.copies.next_deadline(), *self._again_at.values(), NEVER)
 
     # ---- for people --------------------------------------------------------------------------------
 
     def awaited(self, row_id: RowId) -> tuple[tuple[str, ...], str]:
-        """Return which members have to answer before a row that is led here goes on, and what their part in it is."""
+        """Return the members that a row is waiting for, and a phrase that describes their role."""
         row = self.copies.row(row_id)
         if row is not None and row.host is not None and self._phases.get(row_id) is Phase.STARTING:
             return (row.host[0],), "is to start it"
         return self.copies.awaited(row_id), "keeps a copy of its row"
 
     def waiting(self) -> list[tuple[Row, str]]:
-        """Return the rows that this member leads and that run nowhere, with the reason."""
+        """Return the rows that this member leads and that wait for a host, each with the reason."""
         waiting = [row_id for row_id, phase in self._phases.items() if phase in (Phase.PLACING, Phase.WAITING)]
         rows = [row for row_id in waiting if (row := self.copies.row(row_id)) is not None]
         return [(row, self.why.get(row.id, self._phases[row.id].value)) for row in rows]

@@ -1,9 +1,8 @@
-"""The seeker: messages for spawned actors that are not where they were thought to be.
+"""Holds messages for spawned actors whose location is unknown or out of date.
 
-A message that comes to a node without its actor waits there while the actor's keeper is asked: until the
-actor is somewhere, if it is being started again. Then it is sent on, and its sender learns where. What
-waits in routes of this node does so in a link that leads nowhere, and is sent when the place is known.
-Messages to one actor keep their order.
+A message that reaches a node without its actor waits there while the row's leader is queried. If the actor is
+restarting, the query lasts until it has a host. The message is then forwarded, and its sender learns the location.
+Outgoing messages wait in their routes, on a placeholder link. Messages to one actor keep their order.
 """
 
 from __future__ import annotations
@@ -27,17 +26,17 @@ if TYPE_CHECKING:
     from .registry import Registry
 
 AGAIN = 0.005
-"""Seconds until the keeper is asked again about an actor that has just left this node."""
+"""Seconds between queries to the leader about an actor that has just left this node."""
 
 Sought = tuple["Link | None", Envelope, int, "str | None"]
-"""The link over which a message came, the message, how often it was sent on, its idempotency key."""
+"""A held message: its incoming link, envelope, hop count and idempotency key."""
 
 
 class Locator:
-    """Finds the actors of one node's messages."""
+    """Looks up spawned actors for the messages of one node."""
 
     def __init__(self, host: Host, router: Router, register: Registry) -> None:
-        """Belong to one node."""
+        """Start with no held messages."""
         self._host = host
         self._router = router
         self._routes = router.routes
@@ -48,7 +47,7 @@ class Locator:
 
     @property
     def is_clear(self) -> bool:
-        """Whether no message waits here until its actor is found."""
+        """Whether no message is waiting for a lookup."""
         return not self._sought
 
     # ---- messages that are here --------------------------------------------------------------------
@@ -68,10 +67,10 @@ class Locator:
 
     async def _seek(self, kind: Kind, key: Any) -> None:
         host, me = None, self._host.node_id
-        with contextlib.suppress(CallError):  # then it is refused, as one that has ended
+        with contextlib.suppress(CallError):  # a failed lookup is treated as if the actor had ended
             host, _ = await self._registry.find(kind.name, key)
             while host is not None and host[0] == me and key not in kind.cells:
-                await self._host.wait_for_view(AGAIN)  # it has left this node, and its keeper does not know it yet
+                await self._host.wait_for_view(AGAIN)  # the leader does not know yet that the actor has left
                 host, _ = await self._registry.find(kind.name, key)
         for link, envelope, hops, once in self._sought.pop((kind.name, key)):
             lighten(envelope)
@@ -86,7 +85,7 @@ class Locator:
             return
         is_here = key in kind.cells
         if is_here or to is None or to == self._host.node_id:
-            incoming.place(link, kind, key, envelope, hops, once)  # or says that it has ended
+            incoming.place(link, kind, key, envelope, hops, once)  # refuses the message if the actor has ended
             return
         if link is not None:
             link.grant(envelope[0], key, 1)
@@ -99,7 +98,7 @@ class Locator:
 
     @property
     def nowhere(self) -> Link:
-        """The link of routes to actors whose place is being asked for: it is never up."""
+        """The placeholder link for routes whose lookup is pending. It never connects."""
         if self._nowhere is None:
             routes = self._routes
             self._nowhere = Link(
@@ -119,7 +118,7 @@ class Locator:
         return self._nowhere
 
     def look_up(self, route: Route) -> None:
-        """Find out where a route leads; what waits in it is sent then."""
+        """Look up a route's destination in the background, then send its queued messages."""
         actor = route.kind.name, route.key
         if actor not in self._looked_up:
             self._looked_up.add(actor)

@@ -1,8 +1,7 @@
-"""What the keepers of the register tell one another. Each word is about one view, and void under any other.
+"""The replication messages of the registry. Each message is valid only in the view that it names.
 
-Every word may be lost, repeated or late; whoever waits for an answer says it again. Words that change
-a copy carry a number that grows with each word of one keeper in one view: an old one that arrives late
-changes nothing.
+Messages may be lost, duplicated or delayed; a sender repeats a message until it is answered. `Rows` and `Put` carry a
+sequence number that increases per sender and view, so a delayed message cannot overwrite newer data.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from .rows import Row, RowId, Version, row_from_wire
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """These are the copies that I have of what you lead: by partition, the view of the copy and its digest."""
+    """Lists the sender's replicas of the partitions that the receiver leads: last complete view, and digest."""
 
     view: int
     copies: Mapping[int, tuple[int, int]]
@@ -25,14 +24,14 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """Your offer has arrived."""
+    """Acknowledges an `Offer`."""
 
     view: int
 
 
 @dataclass(frozen=True, slots=True)
 class Safe:
-    """All keepers of these have them: who is none may forget them."""
+    """Tells a former holder that these partitions are fully replicated, so it may drop them."""
 
     view: int
     partitions: tuple[int, ...]
@@ -40,7 +39,7 @@ class Safe:
 
 @dataclass(frozen=True, slots=True)
 class Digests:
-    """This is what the partitions that I lead are like now, for you are one of their keepers."""
+    """Gives a follower the current digests of the partitions that the sender leads."""
 
     view: int
     digests: Mapping[int, int]
@@ -48,7 +47,7 @@ class Digests:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Send me these partitions."""
+    """Requests all rows of these partitions."""
 
     view: int
     partitions: tuple[int, ...]
@@ -56,7 +55,7 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Here is what a partition holds, whole."""
+    """Answers `Fetch` with all rows of one partition."""
 
     view: int
     seq: int
@@ -66,7 +65,7 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Same:
-    """My copies of these are what yours are."""
+    """Tells the leader that the sender's replicas of these partitions are in sync."""
 
     view: int
     partitions: tuple[int, ...]
@@ -74,7 +73,7 @@ class Same:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Keep these rows."""
+    """Tells a follower to store these rows."""
 
     view: int
     seq: int
@@ -83,7 +82,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """I have these rows, in this version or a later one."""
+    """Acknowledges `Put`: the sender has these rows in the given version or a later one."""
 
     view: int
     rows: tuple[tuple[RowId, Version], ...]
@@ -91,7 +90,7 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """Every keeper knows that these have ended: nobody needs their rows any more."""
+    """Tells a follower to delete these rows, whose end all replicas have acknowledged."""
 
     view: int
     rows: tuple[tuple[RowId, Version], ...]
@@ -103,7 +102,7 @@ _KINDS: tuple[type[Word], ...] = (Offer, Heard, Safe, Digests, Fetch, Rows, Same
 
 
 def to_wire(word: Word) -> list[Any]:
-    """Return a word as plain values."""
+    """Encode a message as plain values."""
     code = _KINDS.index(type(word))
     match word:
         case Offer(view, copies):
@@ -123,10 +122,10 @@ def to_wire(word: Word) -> list[Any]:
 
 
 def from_wire(parts: list[Any]) -> Word:
-    """Return the word that came as plain values.
+    """Decode a message from plain values.
 
     Raises:
-        LookupError, TypeError or ValueError: If it cannot be one.
+        LookupError, TypeError or ValueError: If the message is malformed.
     """
     code, view, *rest = parts
     kind = cast("type[Any]", _KINDS[code])

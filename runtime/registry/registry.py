@@ -1,16 +1,13 @@
-"""The register of spawned actors on one node: what its `Leader` decides is carried out, and others are asked.
+"""The registry of spawned actors on one node: executes the effects of its `Leader` and queries other leaders.
 
-The keepers' words to one member are gathered for a tick of the loop and sent together. A newcomer and all
-others have something to say to each other in the moment in which it is let in; that they do not all dial
-at once, the junior of two members does, one other after the next, and the senior waits for it.
+Replication messages to one member are batched per iteration of the event loop. When a node joins, it has messages to
+exchange with every member. To spread out the handshakes, the newer member of each pair connects, to one peer after
+another, and the older member waits for that connection.
 
-A question about
-an actor goes to the member that leads its row, and is asked again when the view changes, or the member
-does not answer. A host starts what it is told to at a pace, so that an actor that comes back does not
-wait behind ten thousand others that do.
+A request about an actor goes to the leader of its row. It is retried if the view changes or the leader does not reply.
 
-From a limited node nobody takes a word about spawned actors. So it gets none, keeps nothing, and runs none but its
-own: whether a node is limited is told by the certificate that it has shown, and not by what it says.
+Members accept no registry messages from a limited node. Such a node therefore receives none, holds no replicas, and
+runs only its own spawned actors. A node's certificate determines whether it is limited, not the node's own claim.
 """
 
 from __future__ import annotations
@@ -66,54 +63,54 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls
 
 PATIENCE = 10.0
-"""Seconds that a question waits at a keeper before it is asked again."""
+"""Seconds that a request may wait at the leader before the caller has to repeat it."""
 
 GRACE = 0.1
-"""Seconds more that a spawn which is out of time waits to hear for whom."""
+"""Extra seconds that a timed-out spawn spends finding out which node is holding it up."""
 
 AGAIN = 0.02
-"""Seconds until a question is asked again that came to a member which does not lead the row."""
+"""Seconds until a request is retried after the reply `Moved`."""
 
 RETRY = 0.5
-"""Seconds until a member is told again that did not answer, or at the next view."""
+"""Seconds until an unanswered request is retried. A new view ends the wait early."""
 
 DIALS_AFTER = 0.05
-"""Seconds after which a newcomer speaks to members first: until then everyone is busy with the view."""
+"""Seconds before a new member starts to connect to the others, which are still busy with the new view."""
 DIALS_EVERY = 0.02
-"""Seconds between one such member and the next: with each it shakes hands, which is work for both."""
+"""Seconds between two of these connections, because each handshake costs both sides processor time."""
 COURTESY = 0.25
-"""Seconds that a member waits to be spoken to by a junior one, before it dials that one itself."""
+"""Seconds that a member waits for a newer member to connect, before it connects itself."""
 
 STARTS = 200
-"""Actors that a node starts again in `STARTS_EVERY` seconds, unless its loop lags."""
+"""The most actors that a node restarts in `STARTS_EVERY` seconds."""
 STARTS_EVERY = 0.1
 LAG = 0.05
-"""Seconds by which the loop may be late before fewer are started."""
+"""Seconds of event loop lag above which the restart rate is halved."""
 STARTS_MIN = 50
-"""Not fewer: a machine that is overloaded lags whatever is done, and what was lost is wanted."""
+"""The floor for the restart rate: an overloaded machine lags anyway, and the lost actors are still needed."""
 
 
 class HasEnded(Unreachable):
-    """A spawned actor has no row any more: its keepers know it as ended."""
+    """A spawned actor has ended: the registry no longer has a row for it."""
 
 
 class Starter(Protocol):
     """Starts and stops spawned actors on this node, as the registry orders."""
 
     async def begin(self, row: Row, kin: Sequence[Row], *, is_held: bool) -> None:
-        """Make the cell of a spawned actor, as the leader of its row says."""
+        """Create the cell of a spawned actor at the request of its row's leader."""
         ...
 
     async def stop(self, ref: Any, *how: Any) -> None:
-        """Stop an actor for good, and return when it has ended; a keyed one is deactivated."""
+        """Stop an actor permanently and wait until it has ended. A keyed actor is deactivated."""
         ...
 
 
 class Registry:
-    """One node's part in the register of spawned actors."""
+    """One node's part of the registry of spawned actors."""
 
     def __init__(self, host: Host, system: NodeCalls) -> None:
-        """Belong to one node; `starter` is set afterwards."""
+        """Install the request handlers. The caller must set `starts.starter` before the node joins."""
         self.starter: Starter
         self.locations = Locations(host.node_id, host.kinds)
         self._host = host
@@ -124,7 +121,7 @@ class Registry:
         self._words: dict[str, list[Word]] = {}
         self._will_flush = False
         self._silent_until: dict[str, float] = {}
-        """When words may make this node dial a member that it has no connection to."""
+        """The earliest time at which a replication message may open a connection, by member."""
         self._silence: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._starts = STARTS
@@ -145,23 +142,23 @@ class Registry:
 
     @property
     def me(self) -> Identity | None:
-        """This run of this node, as the present view has it."""
+        """This node's incarnation in the current view; None if the node is not a member."""
         member = self._host.kinds.members.get(self._host.node_id)
         return None if member is None else member.identity
 
     def keepers(self, partition: int) -> tuple[str, ...]:
-        """Return the ids of the members that keep a partition, its leader first; none without a view."""
+        """Return the ids of the members that replicate a partition, leader first; empty without a view."""
         copies = self._leader.copies
         return () if copies.view is None else copies.keepers(partition)
 
     def install(self, view: View) -> None:
-        """Follow a view."""
+        """Apply a new view. Ignore an outdated view, or a view without this node."""
         known = self._leader.copies.view
         if self.me is None or (known is not None and known.lineage == view.lineage and known.number >= view.number):
             return
         self._take_turns(view, monotonic())
         if self._is_limited and len(view.members) > 1:
-            self._carry_out(self._leader.clear())  # what it kept while it was alone is nobody's business
+            self._carry_out(self._leader.clear())  # rows from its time as a single node are not shared
         self._carry_out(self._leader.install(view, monotonic()))
         for member in view.members:
             self.excuse(member.id)
@@ -171,9 +168,9 @@ class Registry:
         return self._system.peers.is_limited(self._host.node_id)
 
     def excuse(self, node: str) -> None:
-        """See that nothing is said to a limited node, nor waited for, nor to one whose certificate has ended.
+        """Exclude a member from replication if it is limited or its certificate is no longer valid.
 
-        If this node is limited, that holds for everybody.
+        If this node is limited, any member is excluded.
         """
         peers = self._system.peers
         if self._is_limited or peers.is_limited(node) or peers.is_over(node):
@@ -181,48 +178,48 @@ class Registry:
             self._carry_out(self._leader.excuse(node, monotonic()))
 
     def _take_turns(self, view: View, now: float) -> None:
-        """Say when each other member may be dialled for the sake of words: see above."""
+        """Stagger the times at which this node may connect to other members; see the module docstring."""
         me = view.member(self._host.node_id)
         assert me is not None, "a register follows views that its node is in"
         others = [member for member in view.members if member.id != me.id]
         seniors = [member.id for member in others if member.seniority < me.seniority]
         until = {member.id: now + COURTESY for member in others}
         until |= {node: now + DIALS_AFTER + number * DIALS_EVERY for number, node in enumerate(seniors)}
-        # Who was in the view before has had its time.
+        # Members of the previous view keep their times.
         self._silent_until = {node: self._silent_until.get(node, at) for node, at in until.items()}
         self._words = {node: said for node, said in self._words.items() if node in until}
 
     def linked(self, node: str) -> None:
-        """There is a connection to a member: say what was kept for it."""
+        """Send the messages queued for a member that has just connected."""
         self.excuse(node)
         if node in self._words:
             self._carry_out(())
 
     def shut_out(self, node: str) -> None:
-        """The certificate of a member has ended: wait for nothing from it, and place nothing there."""
+        """Stop waiting for a member whose certificate is no longer valid, and fail the requests to it."""
         self.excuse(node)
         self._system.give_up(node)
 
     def fenced(self) -> None:
-        """This run of the node is over: what it kept is the business of others now."""
+        """Drop all rows because this node's incarnation has ended. Other members take them over."""
         self._carry_out(self._leader.clear())
 
     @property
     def is_clear(self) -> bool:
-        """Whether nothing is left here that other keepers still need."""
+        """Whether this node has no replica left to hand over."""
         return self._leader.copies.view is None or self._is_limited or self._leader.copies.is_clear
 
     def waiting(self) -> list[tuple[Row, str]]:
-        """Return the rows that this node leads and whose actors run nowhere, with the reason."""
+        """Return the rows that this node leads and that wait for a host, each with the reason."""
         return self._leader.waiting()
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts, by name."""
+        """Return the registry's counters by name."""
         rows = sum(len(copy.rows) for copy in self._leader.copies.copies.values())
         return {"register_rows": rows, "restarts_elsewhere": self._leader.restarts}
 
     def stop(self) -> None:
-        """Do nothing any more."""
+        """Cancel the timers."""
         for timer in (self._timer, self._silence):
             if timer is not None:
                 timer.cancel()
@@ -287,7 +284,7 @@ class Registry:
     # ---- classes that travel by value --------------------------------------------------------------
 
     def _learn_classes(self, rows: Iterable[Row], sender: str) -> None:
-        """See that this node has the classes of rows that it keeps, also when their spawners are gone."""
+        """Fetch the missing classes of these rows in the background, so the classes outlive their spawners."""
         for row in rows:
             if "@" in row.id[0] and not self._host.kinds.named(row.id[0]).is_here and row.id[0] not in self._fetching:
                 self._fetching.add(row.id[0])
@@ -307,12 +304,12 @@ class Registry:
     # ---- asking ----------------------------------------------------------------------------------
 
     async def claim(self, wish: Row, *, is_held: bool) -> tuple[Row, bool]:
-        """Have an actor made, or find the one of that name; return its row, and whether it is new.
+        """Create an actor or find the existing one of that name; return its row and whether it is new.
 
         Raises:
-            Unreachable: If it cannot be started anywhere.
-            CallTimeout: If a member that keeps its row did not answer for as long as an ask may take. The actor may
-                be there later: who spawns its name again finds it, and one without a name is ended.
+            Unreachable: If no node can start the actor.
+            CallTimeout: If a member did not reply within the ask timeout. The actor may still start later. Spawning a
+                named actor again then finds it; an unnamed actor is stopped.
         """
         what = display(wish.id[0], (SPAWNED, wish.id[1]))
         try:
@@ -339,7 +336,7 @@ class Registry:
         return row, reply[2]
 
     async def _awaited(self, row_id: RowId) -> tuple[list[str], str]:
-        """Return for which nodes a row waits, and what their part in it is, as far as its leader says that at once."""
+        """Return the nodes that a row is waiting for, and their role. Name the leader if it does not reply in time."""
         leader = self.keepers(partition_of_path(row_id[1]))[:1]
         try:
             async with asyncio.timeout(GRACE):
@@ -352,15 +349,15 @@ class Registry:
         return [*leader], "decides about it"
 
     async def _end_unwanted(self, row_id: RowId) -> None:
-        """End an actor that nobody has a ref to: its spawner has given up."""
+        """Stop an unnamed actor whose spawn timed out, because no caller has a ref to it."""
         ref = self._host.kinds.ref_by_name(row_id[0], (SPAWNED, row_id[1]), "")
         with contextlib.suppress(CallError):
             await self.starter.stop(ref)
 
     async def find(self, name: str, key: Any, *, or_end: bool = False) -> tuple[Identity | None, str | None]:
-        """Return where a spawned actor is, as soon as it is somewhere; else None and why it has ended.
+        """Wait until a spawned actor has a host and return ``(host, None)``, or ``(None, reason)`` if it has ended.
 
-        With `or_end` an actor that waits for a host is ended for good.
+        With `or_end`, an actor that is waiting for a host is ended permanently.
         """
         row_id = name, str(key[1])
         reply = await self._ask(row_id, "where", [*row_id], or_end)
@@ -371,12 +368,12 @@ class Registry:
         return host, None
 
     async def ended(self, row_id: RowId, host: Identity, reason: str) -> None:
-        """Say that an actor of this node has ended for good, until all its keepers know."""
+        """Report the permanent end of a local actor, and wait until all replicas have it."""
         if self._has_say(row_id):
             await self._ask(row_id, "row_ended", [*row_id], [*host], reason)
 
     async def released(self, row_id: RowId, host: Identity) -> None:
-        """Have an actor started elsewhere that this node has stopped because it leaves; return when it is there."""
+        """Hand over an actor that this leaving node has stopped, and wait until it is on its new host."""
         if not self._has_say(row_id):
             return
         reply = await self._ask(row_id, "row_released", [*row_id], [*host])
@@ -384,25 +381,25 @@ class Registry:
             self._learn(row_id, (reply[1], reply[2]))
 
     async def noted(self, row_id: RowId, host: Identity, notes: Notes) -> bool:
-        """Note with its row what an actor of this node takes along; False if it is no more of this run of the node."""
+        """Store a local actor's notes in its row. Return False if `host` may no longer write them."""
         if not self._has_say(row_id):
             return False
         reply = await self._ask(row_id, "row_noted", [*row_id], [*host], notes.to_wire())
         return bool(reply[0] == "noted")
 
     def _has_say(self, row_id: RowId) -> bool:
-        """Whether the keeper of a row takes a word from here: others take none about actors of a limited node."""
+        """Return whether a row's leader accepts updates from this node. Others accept none from a limited node."""
         return not self._is_limited or self.keepers(partition_of_path(row_id[1]))[:1] == (self._host.node_id,)
 
     def _learn(self, row_id: RowId, host: Identity) -> None:
         self.locations.learn(row_id[0], (SPAWNED, row_id[1]), host)
 
     async def _ask(self, row_id: RowId, verb: str, *args: Any) -> list[Any]:
-        """Ask the member that leads a row, until one answers."""
+        """Send a request to the leader of a row, and retry until a leader replies."""
         partition = partition_of_path(row_id[1])
         while True:
             copies = self._leader.copies
-            if copies.view is None:  # between two runs of this node
+            if copies.view is None:  # between two incarnations of this node
                 await self._host.wait_for_view(RETRY)
                 continue
             leader = copies.keepers(partition)[0]
@@ -455,7 +452,7 @@ class Registry:
         return await self._answered(token, noted)
 
     async def _answered(self, token: int, effects: list[Effect]) -> list[Any] | None:
-        """Return what the keeper answers to a question, as plain values; None if it is to be asked again."""
+        """Execute a request's effects and return its reply as plain values; None if the caller has to retry."""
         answer: asyncio.Future[Reply] = self._host.loop.create_future()
         self._answers[token] = answer
         self._carry_out(effects)
@@ -498,10 +495,10 @@ class Registry:
         self._carry_out(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
 
     async def _choose(self, row: Row) -> str:
-        """Return the id of the node where an actor is to run.
+        """Return the id of the node that should run an actor.
 
         Raises:
-            CallError: If there is none now; its `node` says who might become one, if anybody.
+            CallError: If no node is suitable now. The error's `node` is set if waiting for a node may help.
         """
         kinds = self._host.kinds
         kind = kinds.named(row.id[0])
@@ -512,7 +509,7 @@ class Registry:
             try:
                 near = await self.locate(placement.ref)
             except CallError:
-                pass  # it has ended, or nobody hosts it: the ring is as good
+                pass  # the other actor has ended or has no host: fall back to the ring
             else:
                 if await self.is_full(near):
                     return near
@@ -536,7 +533,7 @@ class Registry:
                 )
             ids = tuple(fitting)
         if not ids:
-            return kinds.owner(kind, key, None)  # says that nobody hosts it
+            return kinds.owner(kind, key, None)  # raises the error for a class that no member hosts
         while ids:
             node = owners_of(ids)[partition_of(key_hash(kind.name, key))]
             if await self.is_full(node):
@@ -550,10 +547,10 @@ class Registry:
         )
 
     async def is_full(self, node: str) -> bool:
-        """Return whether a member may take part in what is spawned and watched: by its certificate, and if that lasts.
+        """Return whether a member has a valid, unlimited credential, as spawning and watching require.
 
         Raises:
-            CallError: If it has not shown one yet, and does not answer.
+            CallError: If the member has not presented its certificate yet and does not reply.
         """
         peers, member = self._system.peers, self._host.kinds.members.get(node)
         if peers.is_over(node):
@@ -565,11 +562,11 @@ class Registry:
         return not peers.is_limited(node)
 
     async def locate(self, ref: ActorRef, *, afresh: bool = False) -> str:
-        """Return the id of the member where an actor is, or would be activated; `afresh` by its keeper's word.
+        """Return the id of the member where an actor runs or would be activated. `afresh` bypasses the cache.
 
         Raises:
-            HasEnded: If it is nowhere.
-            CallError: If its keeper does not answer.
+            HasEnded: If a spawned actor has ended.
+            CallError: If the leader of its row cannot be queried.
         """
         kinds = self._host.kinds
         name, key, hint = ref._type_name, ref._key, ref._node
@@ -613,7 +610,7 @@ class Registry:
     async def _on_begin(
         self, sender: str, view: int, rows: list[Any], kin: list[Any], held: list[Any], is_restart: bool
     ) -> list[list[Any]]:
-        """Start actors, as the leader of their rows says; return for each what became of it."""
+        """Start actors for their leader. Return each row id with None, or with the reason for its failure."""
         known = self._leader.copies.view
         if known is None or view < known.number:
             raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
@@ -629,7 +626,7 @@ class Registry:
             cells = self._host.kinds.named(row.id[0]).cells
             why = (
                 None if not self._host.is_leaving or (SPAWNED, row.id[1]) in cells else LEAVES
-            )  # what is here says when it goes
+            )
             if why is None:
                 try:
                     await self.starter.begin(row, families.get(row.id, []), is_held=row.id in down)
@@ -639,7 +636,7 @@ class Registry:
         return outcomes
 
     async def _take_time(self) -> None:
-        """Wait until one more may be started again."""
+        """Wait until the rate limit allows another restart."""
         async with self._pace:
             now = monotonic()
             since, count = self._started
@@ -657,7 +654,7 @@ class Registry:
 
 
 def placement_to_wire(placement: Placement) -> list[Any]:
-    """Return a placement as plain values."""
+    """Encode a placement as plain values."""
     match placement:
         case Labels(wanted):
             return ["labels", [[*label] for label in wanted]]
@@ -668,7 +665,7 @@ def placement_to_wire(placement: Placement) -> list[Any]:
 
 
 def placement_of(parts: list[Any]) -> Placement | None:
-    """Return the placement that was packed; None for those that need no look: by the ring, or where it was."""
+    """Decode a placement. Return None for ring and local placement, which need no special handling."""
     match parts:
         case ["labels", wanted]:
             return Labels(**dict(wanted))

@@ -1,27 +1,27 @@
-"""The copies of the register that one member keeps, and its part in keeping them equal. A pure core.
+"""One member's replicas of the registry, and the protocol that keeps replicas in sync. No I/O and no clock.
 
-Rows are kept by partition. The first three members on the ring over all that host actors, those that
-leave excepted, keep a partition; the first of them leads it: only the leader writes. Where members have the
-cluster's secret, they alone are on that ring: a row holds an actor's arguments, and from a limited node nobody takes
-a word. A copy knows the number of the view in which it was last complete, so of two copies the one of the later
-view counts, for what is absent from it, too. Rules:
+Rows are replicated by partition. The ring consists of the members that host actors and are not leaving. The first
+three members for a partition are its *holders*: the leader, which alone writes, and two followers. If any members have
+the cluster's secret, only they are on the ring, because rows contain actors' arguments and limited nodes are not
+trusted. Each replica records the last view in which it was complete. Of two replicas the later one wins, also for the
+rows that it lacks. The rules:
 
-* A leader begins with a copy that was complete in the view just before: its own, or one that another
-  member offers. If there is none, it waits for the offers of all members and takes the latest.
-* The leader then makes the other keepers equal: each has the same digest, or fetches the rows.
-* A row is *kept* once every keeper of the view has it. What is promised to others is promised then.
-* Who is no keeper any more holds its copy until the leader says that all keepers have theirs.
-* For a member that has turned out to be limited, or whose credential has ended, nobody waits (`excuse`).
+* A leader starts from a replica that was complete in the previous view, either its own or an offered one. If there is
+  none, it waits for offers from all members and takes the latest. The partition is then *settled*.
+* The leader then syncs its followers: each one has the same digest or fetches the rows.
+* A write is *committed* once every holder in the view has it. Callers get their reply only then.
+* A former holder retains its replica until the leader reports that all current holders are in sync.
+* No member waits for a peer whose credential is limited or no longer valid (`exclude`).
 
-Why nothing that was kept is lost while one of its keepers lives: a write is kept only by keepers whose
-copies were made equal in that very view, so each of them is complete in it, and one of them is enough
-to begin the next. A write that was not kept may be lost; nobody was told of it.
+A committed write survives as long as one of its holders does. Only replicas that were synced in the current view
+acknowledge writes, so each of them is complete and is enough to start the next view. An uncommitted write may be lost,
+but no caller was told that it succeeded.
 
-There is no consensus here: the views are agreed, and words of other views are void.
+The protocol needs no consensus: members already agree on views, and a message is valid only in its own view.
 
 References:
     Terry et al. "Managing Update Conflicts in Bayou". SOSP 1995: anti-entropy.
-    Birman, Joseph. "Exploiting Virtual Synchrony in Distributed Systems". SOSP 1987: words belong to views.
+    Birman, Joseph. "Exploiting Virtual Synchrony in Distributed Systems". SOSP 1987: messages belong to views.
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ from .rows import Row, RowId, Version, partition_of_path
 __all__ = ["BATCH", "COPIES", "REPEAT", "Copy", "CopyEffect", "IsKept", "Replicas", "Send", "Settled"]
 
 COPIES = 3
-"""Members that keep a row: it outlives any two of them."""
+"""The number of replicas of each row. A row survives the loss of any two."""
 
 REPEAT = 0.5
-"""Seconds after which a word that was not answered is said again."""
+"""Seconds until an unanswered message is resent."""
 
 BATCH = 200
-"""Rows that one word carries, at most; a partition that is sent whole has as many as it has."""
+"""The most rows in one message. The limit does not apply to the transfer of a whole partition."""
 
 EARLY_MAX = 10_000
-"""Words of a member that has a later view already, which wait here for that view."""
+"""The most messages buffered per sender for views that this member has not installed yet."""
 
 NEVER = float("inf")
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Say this to a member."""
+    """Effect: send a message to a member."""
 
     to: str
     word: Word
@@ -64,14 +64,14 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """This member leads the partition, and its copy is complete: decide."""
+    """Effect: this member leads the partition and has a complete replica, so it can serve requests."""
 
     partition: int
 
 
 @dataclass(frozen=True, slots=True)
 class IsKept:
-    """Every keeper has this version of a row."""
+    """Effect: every replica has this version of a row."""
 
     id: RowId
     version: Version
@@ -82,13 +82,13 @@ CopyEffect = Send | Settled | IsKept
 
 @dataclass(slots=True)
 class Copy:
-    """What one member has of one partition.
+    """One member's replica of one partition.
 
     Attributes:
-        complete_in: The number of the view in which it was made equal to its leader's; -1 if never.
-        rows: By id.
-        children: The ids of the rows whose supervisor has the row of that id.
-        digest: Stands for what the copy holds.
+        complete_in: The number of the last view in which it was synced with the leader; -1 if never.
+        rows: The rows by id.
+        children: The ids of each supervisor's children, in creation order.
+        digest: The XOR of the rows' digests.
     """
 
     complete_in: int = -1
@@ -97,7 +97,7 @@ class Copy:
     digest: int = 0
 
     def put(self, row: Row) -> None:
-        """Take a row in the place of its former version, so that siblings stay in the order in which they were made."""
+        """Insert or update a row. An update keeps the row's position among its siblings."""
         old = self.rows.get(row.id)
         if old is not None and old.parent_id == row.parent_id:
             self.digest ^= old.digest
@@ -109,7 +109,7 @@ class Copy:
             self.children.setdefault(parent, {})[row.id] = None
 
     def drop(self, row_id: RowId) -> None:
-        """Forget a row, if it is there."""
+        """Delete a row if it exists."""
         row = self.rows.pop(row_id, None)
         if row is None:
             return
@@ -124,7 +124,7 @@ class Copy:
 
 @dataclass(slots=True)
 class _Lead:
-    """What the leader of a partition knows of the others' copies."""
+    """The leader's record of the other replicas of one partition."""
 
     offers: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
     fetching: str | None = None
@@ -133,15 +133,15 @@ class _Lead:
 
 
 class Replicas:
-    """One member's copies."""
+    """All replicas on one member, and its state in the replication protocol."""
 
     def __init__(self, node_id: str) -> None:
-        """Start with nothing, and without a view."""
+        """Start with no rows and no view."""
         self._me = node_id
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything: this run is over, or moves to another lineage."""
+        """Drop all state, when this node's incarnation ends or it joins another lineage."""
         self.view: View | None = None
         self.copies: dict[int, Copy] = {}
         self._ring: Ring | None = None
@@ -162,7 +162,7 @@ class Replicas:
     # ---- what it knows ---------------------------------------------------------------------------
 
     def keepers(self, partition: int) -> tuple[str, ...]:
-        """Return the ids of the members that keep a partition, its leader first."""
+        """Return the ids of the members that replicate a partition, leader first."""
         found = self._keepers.get(partition)
         if found is None:
             assert self._ring is not None, "without a view nobody keeps anything"
@@ -170,11 +170,11 @@ class Replicas:
         return found
 
     def leads(self, partition: int) -> bool:
-        """Whether this member leads a partition."""
+        """Return whether this member leads a partition."""
         return self._ring is not None and self.keepers(partition)[0] == self._me
 
     def is_settled(self, partition: int) -> bool:
-        """Whether this member leads a partition, and knows all of it."""
+        """Return whether this member leads a partition and has a complete replica of it."""
         lead = self._leads.get(partition)
         return lead is not None and lead.is_settled
 
@@ -184,7 +184,7 @@ class Replicas:
         return None if copy is None else copy.rows.get(row_id)
 
     def awaited(self, row_id: RowId) -> tuple[str, ...]:
-        """Return the members whose word a row that this member leads waits for, ascending; for people."""
+        """Return the sorted ids of the members that a row led here is waiting for. Used in error messages."""
         lead = self._leads.get(partition_of_path(row_id[1]))
         if lead is None:
             return ()
@@ -196,22 +196,22 @@ class Replicas:
 
     @property
     def is_clear(self) -> bool:
-        """Whether this member holds nothing that others keep, and need from it."""
+        """Whether this member has no replica left to hand over."""
         return all(self._me in self.keepers(partition) for partition in self.copies)
 
     # ---- the view --------------------------------------------------------------------------------
 
     def install(self, view: View, now: float) -> list[CopyEffect]:
-        """Follow a view that holds this member."""
+        """Apply a new view, which must include this member."""
         self.view = view
         able = [member for member in view.members if member.hosts or member.hosts_by_value] or list(view.members)
-        # Also one that hosts nothing is better than one that may be limited.
+        # Prefer a member that hosts no actors to a member that may be limited.
         sure = [member for member in able if member.has_secret] or [one for one in view.members if one.has_secret]
         keeping = sure or able
         ids = sorted({member.id for member in (*able, *keeping)})
         self._ring = Ring([member.id for member in keeping if not member.leaving] or [one.id for one in keeping])
         self._keepers = {}
-        # Who hosts nothing keeps nothing, and has nothing to say.
+        # Members that neither host actors nor hold replicas take no part in the protocol.
         self._others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
         self._leads = {}
         self._heard = set()
@@ -231,7 +231,7 @@ class Replicas:
         return [*effects, *self._settle_all(), *(effect for some in answers for effect in some)]
 
     def excuse(self, node: str) -> list[CopyEffect]:
-        """Wait for nothing from a member under this view: its credential is limited or over, so it has no say here."""
+        """Stop waiting, in this view, for a member whose credential is limited or no longer valid."""
         pending = self._pending.pop(node, None)
         if pending is None:
             return []
@@ -251,7 +251,7 @@ class Replicas:
         ]
 
     def _followers(self, partition: int) -> list[str]:
-        """Return the members that keep a partition beside this one, which leads it."""
+        """Return the other holders of a partition that this member leads."""
         return [node for node in self.keepers(partition) if node in self._pending]
 
     def _offer(self, node: str) -> Offer:
@@ -266,7 +266,7 @@ class Replicas:
         )
 
     def lead(self, partition: int) -> list[CopyEffect]:
-        """See that a partition that this member leads is settled, now or when the others were heard."""
+        """Settle a partition that this member leads, now or once the necessary offers have arrived."""
         self._lead(partition)
         return self._settle([partition])
 
@@ -277,7 +277,7 @@ class Replicas:
         return self._settle(sorted(partition for partition, lead in self._leads.items() if not lead.is_settled))
 
     def _settle(self, partitions: Iterable[int]) -> list[CopyEffect]:
-        """Begin with what is complete, and fetch what another has."""
+        """Settle the partitions that are complete here, and fetch those for which a peer has a newer replica."""
         assert self.view is not None, "nothing is settled without a view"
         before = self.view.number - 1
         has_heard_all = len(self._heard) == len(self._others)
@@ -304,7 +304,7 @@ class Replicas:
         return [*effects, *self._begin(settled)]
 
     def _begin(self, partitions: list[int]) -> list[CopyEffect]:
-        """Lead partitions whose copies here are complete, and tell the other keepers what they are like."""
+        """Mark complete partitions as settled, and send their digests to the followers."""
         assert self.view is not None, "nobody leads without a view"
         digests: dict[str, dict[int, int]] = {}
         safe: dict[str, list[int]] = {}
@@ -323,7 +323,7 @@ class Replicas:
         ]
 
     def _note_safe(self, partition: int, safe: dict[str, list[int]]) -> None:
-        """Note to whom it may be said that a partition is safe without its copy."""
+        """If a partition is fully replicated, add it to `safe` for each former holder."""
         lead = self._leads[partition]
         if lead.is_settled and not lead.unequal:
             for node in sorted(lead.offers.keys() - set(self.keepers(partition))):
@@ -332,10 +332,10 @@ class Replicas:
     # ---- words -----------------------------------------------------------------------------------
 
     def receive(self, word: Word, sender: str, now: float) -> list[CopyEffect]:
-        """React to another member's word."""
+        """Handle a message from another member."""
         view = self.view
         if view is None or word.view > view.number:
-            early = self._early.setdefault(sender, deque(maxlen=EARLY_MAX))  # it says again what is lost
+            early = self._early.setdefault(sender, deque(maxlen=EARLY_MAX))  # the sender repeats dropped messages
             early.append(word)
             return []
         if isinstance(word, Heard | Rows | Same | Kept):
@@ -387,7 +387,7 @@ class Replicas:
         return Send(node, Rows(self.view.number, self._seq, partition, tuple(self.copies[partition].rows.values())))
 
     def _compare(self, word: Digests, sender: str) -> list[CopyEffect]:
-        """A leader says what its partitions are like."""
+        """Compare the leader's digests with the local replicas, and fetch the partitions that differ."""
         same: list[int] = []
         other: list[int] = []
         led = {partition: digest for partition, digest in word.digests.items() if self.keepers(partition)[0] == sender}
@@ -406,7 +406,7 @@ class Replicas:
         return effects
 
     def _replace(self, word: Rows, sender: str) -> list[CopyEffect]:
-        """Take a partition whole, from its leader, or because this member leads it from now on."""
+        """Replace a replica with rows from its leader, or with rows that this member fetched as the new leader."""
         partition = word.partition
         lead = self._leads.get(partition)
         is_mine = lead is not None and lead.fetching == sender
@@ -425,7 +425,7 @@ class Replicas:
         return [Send(sender, Same(word.view, (partition,)))]
 
     def _is_equal(self, partitions: Iterable[int], sender: str) -> list[CopyEffect]:
-        """A keeper has a copy that is complete: from now on it gets what is written."""
+        """Record that a follower is in sync, and queue the pending writes for it."""
         safe: dict[str, list[int]] = {}
         pending = self._pending[sender]
         for partition in partitions:
@@ -442,7 +442,7 @@ class Replicas:
     # ---- writing ---------------------------------------------------------------------------------
 
     def write(self, row: Row) -> list[CopyEffect]:
-        """Write a row of a partition that this member leads; `flush` sends it, `IsKept` says when all have it."""
+        """Write a row as its leader. `flush` sends the row, and `IsKept` follows once all replicas have it."""
         partition = row.partition
         assert self.is_settled(partition), "only a leader writes, once it knows its partition"
         self.copies[partition].put(row)
@@ -454,13 +454,13 @@ class Replicas:
         return [] if others else [IsKept(row.id, row.version)]
 
     def forget(self, row: Row) -> None:
-        """Forget the row of an actor that has ended, and that all keepers know to have ended."""
+        """Delete an ended row from all replicas. Its end must be committed."""
         self.copies[row.partition].drop(row.id)
         for node in self._followers(row.partition):
             self._forgotten[node].append((row.id, row.version))
 
     def flush(self) -> list[CopyEffect]:
-        """Send what was written since the last time."""
+        """Return the messages for the writes and deletions since the last flush."""
         if self.view is None:
             return []
         number = self.view.number
@@ -504,7 +504,7 @@ class Replicas:
         )
 
     def _all_kept(self, row_ids: Iterable[RowId]) -> list[CopyEffect]:
-        """Return which of these rows no keeper lacks any more."""
+        """Return `IsKept` for each of these rows that all followers have acknowledged."""
         effects: list[CopyEffect] = []
         for row_id in row_ids:
             row = self.row(row_id)
@@ -516,7 +516,7 @@ class Replicas:
     # ---- time ------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> list[CopyEffect]:
-        """Say again what was not answered."""
+        """Resend unanswered messages."""
         if self.view is None or now < self._repeat_at:
             return []
         self._repeat_at = now + REPEAT
@@ -524,7 +524,7 @@ class Replicas:
         effects: list[CopyEffect] = []
         for node in self._others:
             if now - self._answered_at.get(node, -NEVER) < REPEAT:
-                continue  # it is at it: to say everything again would only hold it up
+                continue  # the peer is making progress, and duplicates would slow it down
             offer = self._offer(node)
             is_needed = any(self._me not in self.keepers(partition) for partition in offer.copies)
             if node in self._deaf or is_needed:
@@ -542,5 +542,5 @@ class Replicas:
         return [*effects, *self.flush()]
 
     def next_deadline(self) -> float:
-        """Return when `tick` must be called again at the latest."""
+        """Return the latest time for the next call of `tick`."""
         return self._repeat_at

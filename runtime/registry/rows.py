@@ -1,11 +1,9 @@
-"""Rows of the register: what the cluster knows of a spawned actor, so that it can be started again elsewhere.
+"""Registry rows: the data that the cluster needs to restart a spawned actor on another node.
 
-A row says how the actor is made, whose child it is, and which run of which node it lives on. Each
-change gives it a higher version; of two rows for one actor the one of the higher version counts. A row
-of an actor that has ended says so until all copies of it do; then it is forgotten.
+A row holds the actor's constructor arguments, its parent and its host. Each change increases the row's version, and
+the higher version wins. An ended actor's row remains as a tombstone until all replicas have the tombstone.
 
-A whole tree is kept together: the first step of an actor's path chooses the partition, so whoever
-keeps a supervisor keeps its children, too, and sees the tree in one piece.
+The first segment of an actor's path selects the partition, so a whole supervision tree has one leader.
 """
 
 from __future__ import annotations
@@ -28,23 +26,23 @@ RowId = tuple[str, str]
 """The class's name on the wire, and the actor's path."""
 
 Version = tuple[int, int]
-"""The number of the view in which a row was written, and a count of its keeper."""
+"""The number of the view in which a row was written, and the leader's write counter."""
 
 
 @dataclass(frozen=True, slots=True)
 class Notes:
-    """What an actor takes along when it is started elsewhere, besides what it is made of.
+    """Supervision state that an actor keeps when it restarts on another node.
 
     Attributes:
-        removed: Names of children that it declares, and that were stopped for good.
-        watching: Whom it watches: class name, key, and the node where a spawned one was.
+        removed: The names of its declared children that were stopped permanently.
+        watching: The actors that it watches: class name, key, and the last known node of a spawned actor.
     """
 
     removed: tuple[str, ...] = ()
     watching: tuple[tuple[str, Any, str | None], ...] = ()
 
     def to_wire(self) -> list[Any] | None:
-        """Return them as plain values; None if there are none, which is the common case."""
+        """Encode the notes as plain values; None in the common case that they are empty."""
         if not self.removed and not self.watching:
             return None
         return [[*self.removed], [[*target] for target in self.watching]]
@@ -55,20 +53,20 @@ NONE = Notes()
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One spawned actor.
+    """The registry's record of one spawned actor.
 
     Attributes:
-        id: Which.
-        spec: How it is made and placed, packed; opaque to all but the node that makes it.
-        restart: Whether it is started again.
-        parent: The class name and the key of its supervisor; None for the cluster's root.
-        is_named: Whether its spawner has named it; others do not outlive their parent's activation.
-        is_local: Whether it ends with its node, whatever `restart` says.
-        claim: Which call of `spawn` has made it.
-        host: The run of the node where it lives; None while there is none that fits.
-        version: Grows with each change.
-        ended: Why it has ended for good; None while it is to live.
-        notes: What it takes along.
+        id: The actor's class name and path.
+        spec: The encoded constructor arguments and placement; opaque to replication.
+        restart: The restart policy.
+        parent: The class name and key of the supervisor; None for the cluster's root.
+        is_named: Whether the spawner gave a name. An unnamed actor ends with its parent's activation.
+        is_local: Whether the actor ends with its node, regardless of `restart`.
+        claim: The unique id of the `spawn` call that created the actor.
+        host: The node incarnation that runs the actor; None while no node is suitable.
+        version: Increases with each change.
+        ended: The reason why the actor ended permanently, or None.
+        notes: Supervision state that moves with the actor.
     """
 
     id: RowId
@@ -85,26 +83,26 @@ class Row:
 
     @property
     def partition(self) -> int:
-        """Where it is kept."""
+        """The partition that stores this row."""
         return partition_of_path(self.id[1])
 
     @property
     def parent_id(self) -> RowId | None:
-        """The row of its supervisor, if that may have one: a keyed actor has not."""
+        """The supervisor's row id; None if the supervisor is the root or a keyed actor."""
         if self.parent is None or not is_spawned(self.parent[1]):
             return None
         return self.parent[0], self.parent[1][1]
 
     @property
     def digest(self) -> int:
-        """64 bits that stand for this version; nothing for an actor that has ended."""
+        """A 64-bit hash of the id and version; 0 for an ended actor."""
         if self.ended is not None:
             return 0
         text = repr((self.id, self.version)).encode("utf-8", "surrogatepass")
         return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
 
     def to_wire(self) -> list[Any]:
-        """Return it as plain values."""
+        """Encode the row as plain values."""
         parent = None if self.parent is None else [*self.parent]
         host = None if self.host is None else [*self.host]
         flags = self.is_named | self.is_local << 1
@@ -114,7 +112,7 @@ class Row:
 
 
 def row_from_wire(parts: Sequence[Any]) -> Row:
-    """Return the row that came as plain values."""
+    """Decode a row from plain values."""
     name, path, spec, restart, parent, flags, claim, host, version, ended, notes = parts
     return Row(
         (name, path),
@@ -132,7 +130,7 @@ def row_from_wire(parts: Sequence[Any]) -> Row:
 
 
 def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
-    """Return the notes that came as plain values."""
+    """Decode notes from plain values."""
     if parts is None:
         return NONE
     removed, watching = parts
@@ -140,7 +138,7 @@ def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
 
 
 def partition_of_path(path: str) -> int:
-    """Return the slice of the circle in which the tree of an actor is kept."""
+    """Return the partition that stores the supervision tree of the actor at `path`."""
     return _partition_of_tree(path.removeprefix("/").partition("/")[0])
 
 
