@@ -25,32 +25,32 @@ if TYPE_CHECKING:
     from ..routing.router import Router
     from .registry import Registry
 
-AGAIN = 0.005
+RETRY_DELAY = 0.005
 """Seconds between queries to the leader about an actor that has just left this node."""
 
-Sought = tuple["Link | None", Envelope, int, "str | None"]
+HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
 """A held message: its incoming link, envelope, hop count and idempotency key."""
 
 
 class Locator:
     """Looks up spawned actors for the messages of one node."""
 
-    def __init__(self, host: Host, router: Router, register: Registry) -> None:
+    def __init__(self, host: Host, router: Router, registry: Registry) -> None:
         """Start with no held messages."""
         self._host = host
         self._router = router
         self._routes = router.routes
-        self._registry = register
-        self._sought: dict[tuple[str, Any], list[Sought]] = {}
+        self._registry = registry
+        self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
         self._nowhere: Link | None = None
 
     @property
     def is_clear(self) -> bool:
         """Whether no message is waiting for a lookup."""
-        return not self._sought
+        return not self._held
 
-    # ---- messages that are here --------------------------------------------------------------------
+    # ---- held messages ---------------------------------------------------------------------------
 
     def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
         """Hold a message until its actor is found."""
@@ -58,11 +58,11 @@ class Locator:
             self._routes.incoming.place(link, kind, key, envelope, hops, once)
             return
         burden(envelope)
-        waiting = self._sought.get((kind.name, key))
+        waiting = self._held.get((kind.name, key))
         if waiting is not None:
             waiting.append((link, envelope, hops, once))
             return
-        self._sought[kind.name, key] = [(link, envelope, hops, once)]
+        self._held[kind.name, key] = [(link, envelope, hops, once)]
         self._host.background(self._seek(kind, key))
 
     async def _seek(self, kind: Kind, key: Any) -> None:
@@ -70,9 +70,9 @@ class Locator:
         with contextlib.suppress(CallError):  # a failed lookup is treated as if the actor had ended
             host, _ = await self._registry.find(kind.name, key)
             while host is not None and host[0] == me and key not in kind.cells:
-                await self._host.wait_for_view(AGAIN)  # the leader does not know yet that the actor has left
+                await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has left
                 host, _ = await self._registry.find(kind.name, key)
-        for link, envelope, hops, once in self._sought.pop((kind.name, key)):
+        for link, envelope, hops, once in self._held.pop((kind.name, key)):
             lighten(envelope)
             self._send_on(link, kind, key, envelope, hops, once, None if host is None else host[0])
 
@@ -94,7 +94,7 @@ class Locator:
         except CallError as error:
             incoming.refuse(None, key, envelope, error)
 
-    # ---- routes whose end is not known ---------------------------------------------------------------
+    # ---- routes with an unknown destination ------------------------------------------------------
 
     @property
     def nowhere(self) -> Link:

@@ -19,11 +19,11 @@ class Offer:
     """Lists the sender's replicas of the partitions that the receiver leads: last complete view, and digest."""
 
     view: int
-    copies: Mapping[int, tuple[int, int]]
+    replicas: Mapping[int, tuple[int, int]]
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class OfferAck:
     """Acknowledges an `Offer`."""
 
     view: int
@@ -64,7 +64,7 @@ class Rows:
 
 
 @dataclass(frozen=True, slots=True)
-class Same:
+class InSync:
     """Tells the leader that the sender's replicas of these partitions are in sync."""
 
     view: int
@@ -81,7 +81,7 @@ class Put:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class PutAck:
     """Acknowledges `Put`: the sender has these rows in the given version or a later one."""
 
     view: int
@@ -96,32 +96,32 @@ class Forget:
     rows: tuple[tuple[RowId, Version], ...]
 
 
-Word = Offer | Heard | Safe | Digests | Fetch | Rows | Same | Put | Kept | Forget
+Message = Offer | OfferAck | Safe | Digests | Fetch | Rows | InSync | Put | PutAck | Forget
 
-_KINDS: tuple[type[Word], ...] = (Offer, Heard, Safe, Digests, Fetch, Rows, Same, Put, Kept, Forget)
+_KINDS: tuple[type[Message], ...] = (Offer, OfferAck, Safe, Digests, Fetch, Rows, InSync, Put, PutAck, Forget)
 
 
-def to_wire(word: Word) -> list[Any]:
+def to_wire(message: Message) -> list[Any]:
     """Encode a message as plain values."""
-    code = _KINDS.index(type(word))
-    match word:
-        case Offer(view, copies):
-            return [code, view, {partition: [*copy] for partition, copy in copies.items()}]
-        case Heard(view):
+    code = _KINDS.index(type(message))
+    match message:
+        case Offer(view, replicas):
+            return [code, view, {partition: [*replica] for partition, replica in replicas.items()}]
+        case OfferAck(view):
             return [code, view]
         case Digests(view, digests):
             return [code, view, {**digests}]
-        case Safe(view, partitions) | Fetch(view, partitions) | Same(view, partitions):
+        case Safe(view, partitions) | Fetch(view, partitions) | InSync(view, partitions):
             return [code, view, [*partitions]]
         case Rows(view, seq, partition, rows):
             return [code, view, seq, partition, [row.to_wire() for row in rows]]
         case Put(view, seq, rows):
             return [code, view, seq, [row.to_wire() for row in rows]]
         case _:
-            return [code, word.view, [[*row_id, *version] for row_id, version in word.rows]]
+            return [code, message.view, [[*row_id, *version] for row_id, version in message.rows]]
 
 
-def from_wire(parts: list[Any]) -> Word:
+def from_wire(parts: list[Any]) -> Message:
     """Decode a message from plain values.
 
     Raises:
@@ -130,19 +130,19 @@ def from_wire(parts: list[Any]) -> Word:
     code, view, *rest = parts
     kind = cast("type[Any]", _KINDS[code])
     if kind is Offer:
-        return Offer(view, {partition: (copy[0], copy[1]) for partition, copy in rest[0].items()})
-    if kind is Heard:
-        return Heard(view)
+        return Offer(view, {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()})
+    if kind is OfferAck:
+        return OfferAck(view)
     if kind is Digests:
         return Digests(view, rest[0])
     if kind is Rows:
         return Rows(view, rest[0], rest[1], tuple(map(row_from_wire, rest[2])))
     if kind is Put:
         return Put(view, rest[0], tuple(map(row_from_wire, rest[1])))
-    if kind is Kept or kind is Forget:
+    if kind is PutAck or kind is Forget:
         named = tuple(((name, path), (number, count)) for name, path, number, count in rest[0])
-        return Kept(view, named) if kind is Kept else Forget(view, named)
+        return PutAck(view, named) if kind is PutAck else Forget(view, named)
     partitions = tuple(rest[0])
     if kind is Safe:
         return Safe(view, partitions)
-    return Fetch(view, partitions) if kind is Fetch else Same(view, partitions)
+    return Fetch(view, partitions) if kind is Fetch else InSync(view, partitions)

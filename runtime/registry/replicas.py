@@ -34,12 +34,12 @@ from ringcast.values import dataclass
 
 from ...discovery.member import View
 from ...discovery.partitions.ring import Ring
-from .messages import Digests, Fetch, Forget, Heard, Kept, Offer, Put, Rows, Safe, Same, Word
+from .messages import Digests, Fetch, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, Safe
 from .rows import Row, RowId, Version, partition_of_path
 
-__all__ = ["BATCH", "COPIES", "REPEAT", "Copy", "CopyEffect", "IsKept", "Replicas", "Send", "Settled"]
+__all__ = ["BATCH", "REPEAT", "REPLICAS", "Committed", "Replica", "ReplicaEffect", "Replicas", "Send", "Settled"]
 
-COPIES = 3
+REPLICAS = 3
 """The number of replicas of each row. A row survives the loss of any two."""
 
 REPEAT = 0.5
@@ -59,7 +59,7 @@ class Send:
     """Effect: send a message to a member."""
 
     to: str
-    word: Word
+    message: Message
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,18 +70,18 @@ class Settled:
 
 
 @dataclass(frozen=True, slots=True)
-class IsKept:
+class Committed:
     """Effect: every replica has this version of a row."""
 
     id: RowId
     version: Version
 
 
-CopyEffect = Send | Settled | IsKept
+ReplicaEffect = Send | Settled | Committed
 
 
 @dataclass(slots=True)
-class Copy:
+class Replica:
     """One member's replica of one partition.
 
     Attributes:
@@ -129,7 +129,7 @@ class _Lead:
     offers: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
     fetching: str | None = None
     is_settled: bool = False
-    unequal: set[str] = field(default_factory=set[str])
+    out_of_sync: set[str] = field(default_factory=set[str])
 
 
 class Replicas:
@@ -143,14 +143,14 @@ class Replicas:
     def clear(self) -> None:
         """Drop all state, when this node's incarnation ends or it joins another lineage."""
         self.view: View | None = None
-        self.copies: dict[int, Copy] = {}
+        self.partitions: dict[int, Replica] = {}
         self._ring: Ring | None = None
-        self._keepers: dict[int, tuple[str, ...]] = {}
+        self._holders: dict[int, tuple[str, ...]] = {}
         self._others: tuple[str, ...] = ()
         self._leads: dict[int, _Lead] = {}
-        self._heard: set[str] = set()
-        self._deaf: set[str] = set()
-        self._early: dict[str, deque[Word]] = {}
+        self._offered_by: set[str] = set()
+        self._unacked_offers: set[str] = set()
+        self._early: dict[str, deque[Message]] = {}
         self._pending: dict[str, dict[RowId, Version]] = {}
         self._unsent: dict[str, dict[RowId, None]] = {}
         self._forgotten: dict[str, list[tuple[RowId, Version]]] = {}
@@ -159,19 +159,19 @@ class Replicas:
         self._repeat_at = NEVER
         self._answered_at: dict[str, float] = {}
 
-    # ---- what it knows ---------------------------------------------------------------------------
+    # ---- queries ---------------------------------------------------------------------------------
 
-    def keepers(self, partition: int) -> tuple[str, ...]:
+    def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first."""
-        found = self._keepers.get(partition)
+        found = self._holders.get(partition)
         if found is None:
-            assert self._ring is not None, "without a view nobody keeps anything"
-            found = self._keepers[partition] = tuple(self._ring.successors(partition, COPIES))
+            assert self._ring is not None, "the ring needs a view"
+            found = self._holders[partition] = tuple(self._ring.successors(partition, REPLICAS))
         return found
 
     def leads(self, partition: int) -> bool:
         """Return whether this member leads a partition."""
-        return self._ring is not None and self.keepers(partition)[0] == self._me
+        return self._ring is not None and self.holders(partition)[0] == self._me
 
     def is_settled(self, partition: int) -> bool:
         """Return whether this member leads a partition and has a complete replica of it."""
@@ -180,8 +180,8 @@ class Replicas:
 
     def row(self, row_id: RowId) -> Row | None:
         """Return the row of an actor, if this member has it."""
-        copy = self.copies.get(partition_of_path(row_id[1]))
-        return None if copy is None else copy.rows.get(row_id)
+        replica = self.partitions.get(partition_of_path(row_id[1]))
+        return None if replica is None else replica.rows.get(row_id)
 
     def awaited(self, row_id: RowId) -> tuple[str, ...]:
         """Return the sorted ids of the members that a row led here is waiting for. Used in error messages."""
@@ -191,31 +191,31 @@ class Replicas:
         if lead.fetching is not None:
             return (lead.fetching,)
         if not lead.is_settled:
-            return tuple(node for node in self._others if node not in self._heard)
+            return tuple(node for node in self._others if node not in self._offered_by)
         return tuple(node for node in self._others if row_id in self._pending[node])
 
     @property
     def is_clear(self) -> bool:
         """Whether this member has no replica left to hand over."""
-        return all(self._me in self.keepers(partition) for partition in self.copies)
+        return all(self._me in self.holders(partition) for partition in self.partitions)
 
     # ---- the view --------------------------------------------------------------------------------
 
-    def install(self, view: View, now: float) -> list[CopyEffect]:
+    def install(self, view: View, now: float) -> list[ReplicaEffect]:
         """Apply a new view, which must include this member."""
         self.view = view
-        able = [member for member in view.members if member.hosts or member.hosts_by_value] or list(view.members)
+        hosting = [member for member in view.members if member.hosts or member.hosts_by_value] or list(view.members)
         # Prefer a member that hosts no actors to a member that may be limited.
-        sure = [member for member in able if member.has_secret] or [one for one in view.members if one.has_secret]
-        keeping = sure or able
-        ids = sorted({member.id for member in (*able, *keeping)})
-        self._ring = Ring([member.id for member in keeping if not member.leaving] or [one.id for one in keeping])
-        self._keepers = {}
+        trusted = [member for member in hosting if member.has_secret] or [one for one in view.members if one.has_secret]
+        eligible = trusted or hosting
+        ids = sorted({member.id for member in (*hosting, *eligible)})
+        self._ring = Ring([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
+        self._holders = {}
         # Members that neither host actors nor hold replicas take no part in the protocol.
         self._others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
         self._leads = {}
-        self._heard = set()
-        self._deaf = set(self._others)
+        self._offered_by = set()
+        self._unacked_offers = set(self._others)
         self._pending = {node: {} for node in self._others}
         self._unsent = {node: {} for node in self._others}
         self._forgotten = {node: [] for node in self._others}
@@ -223,49 +223,49 @@ class Replicas:
         self._last_seq = {}
         self._repeat_at = now + REPEAT
         effects = [Send(node, self._offer(node)) for node in self._others]
-        for partition in sorted(self.copies):
+        for partition in sorted(self.partitions):
             if self.leads(partition):
                 self._lead(partition)
         early, self._early = self._early, {}
-        answers = [self.receive(word, node, now) for node in sorted(early) for word in early[node]]
+        answers = [self.receive(message, node, now) for node in sorted(early) for message in early[node]]
         return [*effects, *self._settle_all(), *(effect for some in answers for effect in some)]
 
-    def excuse(self, node: str) -> list[CopyEffect]:
+    def exclude(self, node: str) -> list[ReplicaEffect]:
         """Stop waiting, in this view, for a member whose credential is limited or no longer valid."""
         pending = self._pending.pop(node, None)
         if pending is None:
             return []
         del self._unsent[node], self._forgotten[node]
         self._others = tuple(other for other in self._others if other != node)
-        self._heard.discard(node)
+        self._offered_by.discard(node)
         safe: dict[str, list[int]] = {}
         for partition, lead in self._leads.items():
-            if node in lead.unequal:
-                lead.unequal.discard(node)
+            if node in lead.out_of_sync:
+                lead.out_of_sync.discard(node)
                 self._note_safe(partition, safe)
-        assert self.view is not None, "who is waited for is in a view"
+        assert self.view is not None, "pending writes imply a view"
         return [
             *(Send(other, Safe(self.view.number, tuple(found))) for other, found in sorted(safe.items())),
-            *self._all_kept(pending),
+            *self._committed(pending),
             *self._settle_all(),
         ]
 
     def _followers(self, partition: int) -> list[str]:
         """Return the other holders of a partition that this member leads."""
-        return [node for node in self.keepers(partition) if node in self._pending]
+        return [node for node in self.holders(partition) if node in self._pending]
 
     def _offer(self, node: str) -> Offer:
         assert self.view is not None, "an offer is made under a view"
         return Offer(
             self.view.number,
             {
-                partition: (copy.complete_in, copy.digest)
-                for partition, copy in sorted(self.copies.items())
-                if self.keepers(partition)[0] == node
+                partition: (replica.complete_in, replica.digest)
+                for partition, replica in sorted(self.partitions.items())
+                if self.holders(partition)[0] == node
             },
         )
 
-    def lead(self, partition: int) -> list[CopyEffect]:
+    def lead(self, partition: int) -> list[ReplicaEffect]:
         """Settle a partition that this member leads, now or once the necessary offers have arrived."""
         self._lead(partition)
         return self._settle([partition])
@@ -273,48 +273,48 @@ class Replicas:
     def _lead(self, partition: int) -> _Lead:
         return self._leads.setdefault(partition, _Lead())
 
-    def _settle_all(self) -> list[CopyEffect]:
+    def _settle_all(self) -> list[ReplicaEffect]:
         return self._settle(sorted(partition for partition, lead in self._leads.items() if not lead.is_settled))
 
-    def _settle(self, partitions: Iterable[int]) -> list[CopyEffect]:
+    def _settle(self, partitions: Iterable[int]) -> list[ReplicaEffect]:
         """Settle the partitions that are complete here, and fetch those for which a peer has a newer replica."""
         assert self.view is not None, "nothing is settled without a view"
         before = self.view.number - 1
-        has_heard_all = len(self._heard) == len(self._others)
+        has_all_offers = len(self._offered_by) == len(self._others)
         fetches: dict[str, list[int]] = {}
         settled: list[int] = []
         for partition in partitions:
             lead = self._leads[partition]
             if lead.is_settled or lead.fetching is not None:
                 continue
-            copy = self.copies.get(partition) or Copy()
-            best = max([copy.complete_in, *(complete_in for complete_in, _ in lead.offers.values())])
-            if (best < 0 or best < before) and not has_heard_all:
+            replica = self.partitions.get(partition) or Replica()
+            best = max([replica.complete_in, *(complete_in for complete_in, _ in lead.offers.values())])
+            if (best < 0 or best < before) and not has_all_offers:
                 continue
-            if copy.complete_in < best:
+            if replica.complete_in < best:
                 node = min(node for node, (complete_in, _) in lead.offers.items() if complete_in == best)
-                if lead.offers[node][1] != copy.digest:
+                if lead.offers[node][1] != replica.digest:
                     lead.fetching = node
                     fetches.setdefault(node, []).append(partition)
                     continue
             settled.append(partition)
-        effects: list[CopyEffect] = [
+        effects: list[ReplicaEffect] = [
             Send(node, Fetch(self.view.number, tuple(wanted))) for node, wanted in sorted(fetches.items())
         ]
         return [*effects, *self._begin(settled)]
 
-    def _begin(self, partitions: list[int]) -> list[CopyEffect]:
+    def _begin(self, partitions: list[int]) -> list[ReplicaEffect]:
         """Mark complete partitions as settled, and send their digests to the followers."""
-        assert self.view is not None, "nobody leads without a view"
+        assert self.view is not None, "leading needs a view"
         digests: dict[str, dict[int, int]] = {}
         safe: dict[str, list[int]] = {}
         for partition in partitions:
-            lead, copy = self._leads[partition], self.copies.setdefault(partition, Copy())
+            lead, replica = self._leads[partition], self.partitions.setdefault(partition, Replica())
             lead.is_settled = True
-            copy.complete_in = self.view.number
-            lead.unequal = set(self._followers(partition))
-            for node in lead.unequal:
-                digests.setdefault(node, {})[partition] = copy.digest
+            replica.complete_in = self.view.number
+            lead.out_of_sync = set(self._followers(partition))
+            for node in lead.out_of_sync:
+                digests.setdefault(node, {})[partition] = replica.digest
             self._note_safe(partition, safe)
         return [
             *(Send(node, Digests(self.view.number, found)) for node, found in sorted(digests.items())),
@@ -325,146 +325,150 @@ class Replicas:
     def _note_safe(self, partition: int, safe: dict[str, list[int]]) -> None:
         """If a partition is fully replicated, add it to `safe` for each former holder."""
         lead = self._leads[partition]
-        if lead.is_settled and not lead.unequal:
-            for node in sorted(lead.offers.keys() - set(self.keepers(partition))):
+        if lead.is_settled and not lead.out_of_sync:
+            for node in sorted(lead.offers.keys() - set(self.holders(partition))):
                 safe.setdefault(node, []).append(partition)
 
-    # ---- words -----------------------------------------------------------------------------------
+    # ---- messages --------------------------------------------------------------------------------
 
-    def receive(self, word: Word, sender: str, now: float) -> list[CopyEffect]:
+    def receive(self, message: Message, sender: str, now: float) -> list[ReplicaEffect]:
         """Handle a message from another member."""
         view = self.view
-        if view is None or word.view > view.number:
+        if view is None or message.view > view.number:
             early = self._early.setdefault(sender, deque(maxlen=EARLY_MAX))  # the sender repeats dropped messages
-            early.append(word)
+            early.append(message)
             return []
-        if isinstance(word, Heard | Rows | Same | Kept):
+        if isinstance(message, OfferAck | Rows | InSync | PutAck):
             self._answered_at[sender] = now
-        if word.view != view.number or sender not in self._pending:
+        if message.view != view.number or sender not in self._pending:
             return []
-        match word:
+        match message:
             case Offer():
-                return self._offered(word, sender)
-            case Heard():
-                self._deaf.discard(sender)
+                return self._offered(message, sender)
+            case OfferAck():
+                self._unacked_offers.discard(sender)
                 return []
             case Safe(_, partitions):
-                gone = {partition for partition in partitions if self._me not in self.keepers(partition)}
-                self.copies = {partition: copy for partition, copy in self.copies.items() if partition not in gone}
+                gone = {partition for partition in partitions if self._me not in self.holders(partition)}
+                self.partitions = {
+                    partition: replica for partition, replica in self.partitions.items() if partition not in gone
+                }
                 return []
             case Digests():
-                return self._compare(word, sender)
+                return self._compare(message, sender)
             case Fetch(_, partitions):
-                return [self._whole(partition, sender) for partition in partitions if partition in self.copies]
+                return [self._snapshot(partition, sender) for partition in partitions if partition in self.partitions]
             case Rows():
-                return self._replace(word, sender)
-            case Same(_, partitions):
-                return self._is_equal(partitions, sender)
+                return self._replace(message, sender)
+            case InSync(_, partitions):
+                return self._on_in_sync(partitions, sender)
             case Put():
-                return self._put(word, sender)
-            case Kept(_, rows):
-                return self._kept(rows, sender)
+                return self._put(message, sender)
+            case PutAck(_, rows):
+                return self._on_put_ack(rows, sender)
             case _:
-                for row in [self.row(row_id) for row_id, _ in word.rows]:
-                    if row is not None and row.ended is not None and (row.id, row.version) in word.rows:
-                        self.copies[row.partition].drop(row.id)
+                for row in [self.row(row_id) for row_id, _ in message.rows]:
+                    if row is not None and row.ended is not None and (row.id, row.version) in message.rows:
+                        self.partitions[row.partition].drop(row.id)
                 return []
 
-    def _offered(self, word: Offer, sender: str) -> list[CopyEffect]:
-        self._heard.add(sender)
+    def _offered(self, message: Offer, sender: str) -> list[ReplicaEffect]:
+        self._offered_by.add(sender)
         safe: dict[str, list[int]] = {}
-        for partition in filter(self.leads, word.copies):
-            self._lead(partition).offers[sender] = word.copies[partition]
+        for partition in filter(self.leads, message.replicas):
+            self._lead(partition).offers[sender] = message.replicas[partition]
             self._note_safe(partition, safe)
-        answers: list[CopyEffect] = [Send(sender, Heard(word.view))]
+        answers: list[ReplicaEffect] = [Send(sender, OfferAck(message.view))]
         if sender in safe:
-            answers.append(Send(sender, Safe(word.view, tuple(safe[sender]))))
+            answers.append(Send(sender, Safe(message.view, tuple(safe[sender]))))
         return [*answers, *self._settle_all()]
 
-    def _whole(self, partition: int, node: str) -> Send:
-        assert self.view is not None, "only words of a view are answered"
+    def _snapshot(self, partition: int, node: str) -> Send:
+        assert self.view is not None, "messages are handled only with a view"
         self._seq += 1
-        return Send(node, Rows(self.view.number, self._seq, partition, tuple(self.copies[partition].rows.values())))
+        return Send(node, Rows(self.view.number, self._seq, partition, tuple(self.partitions[partition].rows.values())))
 
-    def _compare(self, word: Digests, sender: str) -> list[CopyEffect]:
+    def _compare(self, message: Digests, sender: str) -> list[ReplicaEffect]:
         """Compare the leader's digests with the local replicas, and fetch the partitions that differ."""
         same: list[int] = []
         other: list[int] = []
-        led = {partition: digest for partition, digest in word.digests.items() if self.keepers(partition)[0] == sender}
+        led = {
+            partition: digest for partition, digest in message.digests.items() if self.holders(partition)[0] == sender
+        }
         for partition, digest in led.items():
-            copy = self.copies.setdefault(partition, Copy())
-            if copy.complete_in == word.view or copy.digest == digest:
-                copy.complete_in = word.view
+            replica = self.partitions.setdefault(partition, Replica())
+            if replica.complete_in == message.view or replica.digest == digest:
+                replica.complete_in = message.view
                 same.append(partition)
             else:
                 other.append(partition)
-        effects: list[CopyEffect] = []
+        effects: list[ReplicaEffect] = []
         if same:
-            effects.append(Send(sender, Same(word.view, tuple(same))))
+            effects.append(Send(sender, InSync(message.view, tuple(same))))
         if other:
-            effects.append(Send(sender, Fetch(word.view, tuple(other))))
+            effects.append(Send(sender, Fetch(message.view, tuple(other))))
         return effects
 
-    def _replace(self, word: Rows, sender: str) -> list[CopyEffect]:
+    def _replace(self, message: Rows, sender: str) -> list[ReplicaEffect]:
         """Replace a replica with rows from its leader, or with rows that this member fetched as the new leader."""
-        partition = word.partition
+        partition = message.partition
         lead = self._leads.get(partition)
         is_mine = lead is not None and lead.fetching == sender
-        copy = self.copies.get(partition)
-        is_theirs = copy is not None and copy.complete_in < word.view and self.keepers(partition)[0] == sender
-        if not (is_mine or is_theirs) or word.seq <= self._last_seq.get(sender, 0):
+        replica = self.partitions.get(partition)
+        is_theirs = replica is not None and replica.complete_in < message.view and self.holders(partition)[0] == sender
+        if not (is_mine or is_theirs) or message.seq <= self._last_seq.get(sender, 0):
             return []
-        self._last_seq[sender] = word.seq
-        copy = self.copies[partition] = Copy()
-        for row in word.rows:
-            copy.put(row)
+        self._last_seq[sender] = message.seq
+        replica = self.partitions[partition] = Replica()
+        for row in message.rows:
+            replica.put(row)
         if lead is not None:
             lead.fetching = None
             return self._begin([partition])
-        copy.complete_in = word.view
-        return [Send(sender, Same(word.view, (partition,)))]
+        replica.complete_in = message.view
+        return [Send(sender, InSync(message.view, (partition,)))]
 
-    def _is_equal(self, partitions: Iterable[int], sender: str) -> list[CopyEffect]:
+    def _on_in_sync(self, partitions: Iterable[int], sender: str) -> list[ReplicaEffect]:
         """Record that a follower is in sync, and queue the pending writes for it."""
         safe: dict[str, list[int]] = {}
         pending = self._pending[sender]
         for partition in partitions:
             lead = self._leads.get(partition)
-            if lead is not None and sender in lead.unequal:
-                lead.unequal.discard(sender)
+            if lead is not None and sender in lead.out_of_sync:
+                lead.out_of_sync.discard(sender)
                 self._note_safe(partition, safe)
                 self._unsent[sender].update(
-                    (row_id, None) for row_id in self.copies[partition].rows if row_id in pending
+                    (row_id, None) for row_id in self.partitions[partition].rows if row_id in pending
                 )
-        assert self.view is not None, "only words of a view are answered"
+        assert self.view is not None, "messages are handled only with a view"
         return [Send(node, Safe(self.view.number, tuple(found))) for node, found in sorted(safe.items())]
 
     # ---- writing ---------------------------------------------------------------------------------
 
-    def write(self, row: Row) -> list[CopyEffect]:
-        """Write a row as its leader. `flush` sends the row, and `IsKept` follows once all replicas have it."""
+    def write(self, row: Row) -> list[ReplicaEffect]:
+        """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it."""
         partition = row.partition
-        assert self.is_settled(partition), "only a leader writes, once it knows its partition"
-        self.copies[partition].put(row)
+        assert self.is_settled(partition), "only the leader of a settled partition writes"
+        self.partitions[partition].put(row)
         others = self._followers(partition)
         for node in others:
             self._pending[node][row.id] = row.version
-            if node not in self._leads[partition].unequal:
+            if node not in self._leads[partition].out_of_sync:
                 self._unsent[node][row.id] = None
-        return [] if others else [IsKept(row.id, row.version)]
+        return [] if others else [Committed(row.id, row.version)]
 
     def forget(self, row: Row) -> None:
         """Delete an ended row from all replicas. Its end must be committed."""
-        self.copies[row.partition].drop(row.id)
+        self.partitions[row.partition].drop(row.id)
         for node in self._followers(row.partition):
             self._forgotten[node].append((row.id, row.version))
 
-    def flush(self) -> list[CopyEffect]:
+    def flush(self) -> list[ReplicaEffect]:
         """Return the messages for the writes and deletions since the last flush."""
         if self.view is None:
             return []
         number = self.view.number
-        effects: list[CopyEffect] = []
+        effects: list[ReplicaEffect] = []
         for node in self._others:
             unsent = self._unsent[node]
             if unsent:
@@ -478,66 +482,66 @@ class Replicas:
                 self._forgotten[node] = []
         return effects
 
-    def _put(self, word: Put, sender: str) -> list[CopyEffect]:
-        is_new = word.seq > self._last_seq.get(sender, 0)
+    def _put(self, message: Put, sender: str) -> list[ReplicaEffect]:
+        is_new = message.seq > self._last_seq.get(sender, 0)
         if is_new:
-            self._last_seq[sender] = word.seq
-        kept: list[tuple[RowId, Version]] = []
-        for row in word.rows:
-            copy = self.copies.get(row.partition)
-            if copy is None or copy.complete_in != word.view or self.keepers(row.partition)[0] != sender:
+            self._last_seq[sender] = message.seq
+        stored: list[tuple[RowId, Version]] = []
+        for row in message.rows:
+            replica = self.partitions.get(row.partition)
+            if replica is None or replica.complete_in != message.view or self.holders(row.partition)[0] != sender:
                 continue
-            known = copy.rows.get(row.id)
+            known = replica.rows.get(row.id)
             if is_new and (known is None or known.version < row.version):
-                copy.put(row)
+                replica.put(row)
                 known = row
             if known is not None and known.version >= row.version:
-                kept.append((row.id, known.version))
-        return [Send(sender, Kept(word.view, tuple(kept)))] if kept else []
+                stored.append((row.id, known.version))
+        return [Send(sender, PutAck(message.view, tuple(stored)))] if stored else []
 
-    def _kept(self, rows: Iterable[tuple[RowId, Version]], sender: str) -> list[CopyEffect]:
+    def _on_put_ack(self, rows: Iterable[tuple[RowId, Version]], sender: str) -> list[ReplicaEffect]:
         pending = self._pending[sender]
-        return self._all_kept(
+        return self._committed(
             row_id
             for row_id, version in rows
             if pending.get(row_id, version) <= version and pending.pop(row_id, None) is not None
         )
 
-    def _all_kept(self, row_ids: Iterable[RowId]) -> list[CopyEffect]:
-        """Return `IsKept` for each of these rows that all followers have acknowledged."""
-        effects: list[CopyEffect] = []
+    def _committed(self, row_ids: Iterable[RowId]) -> list[ReplicaEffect]:
+        """Return `Committed` for each of these rows that all followers have acknowledged."""
+        effects: list[ReplicaEffect] = []
         for row_id in row_ids:
             row = self.row(row_id)
-            assert row is not None, "what is written is not forgotten before all have it"
+            assert row is not None, "a row is not deleted before it is committed"
             if not any(row_id in others for others in self._pending.values()):
-                effects.append(IsKept(row_id, row.version))
+                effects.append(Committed(row_id, row.version))
         return effects
 
     # ---- time ------------------------------------------------------------------------------------
 
-    def tick(self, now: float) -> list[CopyEffect]:
+    def tick(self, now: float) -> list[ReplicaEffect]:
         """Resend unanswered messages."""
         if self.view is None or now < self._repeat_at:
             return []
         self._repeat_at = now + REPEAT
         number = self.view.number
-        effects: list[CopyEffect] = []
+        effects: list[ReplicaEffect] = []
         for node in self._others:
             if now - self._answered_at.get(node, -NEVER) < REPEAT:
                 continue  # the peer is making progress, and duplicates would slow it down
             offer = self._offer(node)
-            is_needed = any(self._me not in self.keepers(partition) for partition in offer.copies)
-            if node in self._deaf or is_needed:
+            is_needed = any(self._me not in self.holders(partition) for partition in offer.replicas)
+            if node in self._unacked_offers or is_needed:
                 effects.append(Send(node, offer))
             fetching = [partition for partition, lead in sorted(self._leads.items()) if lead.fetching == node]
             if fetching:
                 effects.append(Send(node, Fetch(number, tuple(fetching))))
-            unequal = [partition for partition, lead in sorted(self._leads.items()) if node in lead.unequal]
-            if unequal:
-                digests = {partition: self.copies[partition].digest for partition in unequal}
+            out_of_sync = [partition for partition, lead in sorted(self._leads.items()) if node in lead.out_of_sync]
+            if out_of_sync:
+                digests = {partition: self.partitions[partition].digest for partition in out_of_sync}
                 effects.append(Send(node, Digests(number, digests)))
             for row_id in self._pending[node]:
-                if node not in self._leads[partition_of_path(row_id[1])].unequal:
+                if node not in self._leads[partition_of_path(row_id[1])].out_of_sync:
                     self._unsent[node][row_id] = None
         return [*effects, *self.flush()]
 

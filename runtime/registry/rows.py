@@ -82,6 +82,16 @@ class Row:
     notes: Notes = NONE
 
     @property
+    def type_name(self) -> str:
+        """The wire name of the actor's class."""
+        return self.id[0]
+
+    @property
+    def path(self) -> str:
+        """The actor's path in its supervision tree."""
+        return self.id[1]
+
+    @property
     def partition(self) -> int:
         """The partition that stores this row."""
         return partition_of_path(self.id[1])

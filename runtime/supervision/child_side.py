@@ -81,7 +81,7 @@ class ChildSide:
             cell.not_before = math.inf  # cancel the scheduled restart
         else:
             cell.retire("restarting")
-            self._be_patient_with(cell)
+            self._cancel_turns_later(cell)
         while cells.get(key) is cell and not (spawn_state.is_down and cell.retiring is None):
             await self._host.next_retired()
         return cells.get(key) is cell or None
@@ -114,8 +114,9 @@ class ChildSide:
         """Remove an actor that is down and is not going to restart."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.spawn_state is not None:
-            cell.spawn_state.is_over = True
-            cell.retire("ended" if require_spawn_state(cell).why == "ended" else "failed")
+            spawn_state = require_spawn_state(cell)
+            spawn_state.is_over = True
+            cell.retire("ended" if spawn_state.why == "ended" else "failed")
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
         """Stop an actor permanently, or deactivate a keyed actor, and wait. Return None if it is not here."""
@@ -125,7 +126,7 @@ class ChildSide:
             return None
         cell.retire(reason)
         if is_supervised:
-            self._be_patient_with(cell)
+            self._cancel_turns_later(cell)
         while kind.cells.get(key) is cell:
             await self._host.next_retired()
         await self._lifecycle.spawner.reported(name, key)
@@ -134,7 +135,7 @@ class ChildSide:
         )
         return None if goes_on and reason != "leaving" else True  # None: the caller retries on the new host
 
-    def _be_patient_with(self, cell: Cell) -> None:
+    def _cancel_turns_later(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish in time."""
         epoch = cell.epoch
 

@@ -86,7 +86,7 @@ class Children:
         "_backoff",
         "_children",
         "_declares",
-        "_fallen",
+        "_deferred",
         "_has_given_up",
         "_intensity",
         "_is_closed",
@@ -156,7 +156,7 @@ class Children:
         """The child with a pending `Stop`, if any."""
         return self._stopping
 
-    # ---- who belongs to it ---------------------------------------------------------------------
+    # ---- adding and querying children ------------------------------------------------------------
 
     def declare(self, children: Iterable[tuple[Hashable, Restart]], now: float) -> list[Directive]:
         """Set the declared children of a starting supervisor, and start them one at a time.
@@ -184,14 +184,14 @@ class Children:
         self._is_ready = False
         directives: list[Directive] = [End(key) for key in reversed(dropped)]
         for key in self:
-            if key in self._fallen:
-                directives += self._decide(key, now, has_failed=self._fallen.pop(key))
+            if key in self._deferred:
+                directives += self._decide(key, now, has_failed=self._deferred.pop(key))
         self._is_listening = False
         return [*directives, *self._advance()]
 
     def add(self, child: Hashable, restart: Restart, *, is_up: bool = False, is_named: bool = True) -> None:
         """Add a child that is starting or up. Do nothing if the child is already known."""
-        assert not self._is_closing, "a supervisor that goes takes no more children"
+        assert not self._is_closing, "a stopping supervisor accepts no children"
         if child not in self._children:
             self._children[child] = Child(restart, Phase.UP if is_up else Phase.STARTING, is_named=is_named)
 
@@ -203,12 +203,12 @@ class Children:
         """Return whether a child is named, and so keeps running when its supervisor moves to another node."""
         return child in self._children and self._children[child].is_named
 
-    # ---- what happens to them ------------------------------------------------------------------
+    # ---- events of children ----------------------------------------------------------------------
 
     def up(self, child: Hashable, now: float) -> list[Directive]:
         """Note that a child has started."""
         known = self._children.get(child)
-        self._fallen.pop(child, None)
+        self._deferred.pop(child, None)
         if known is None or known.phase not in (Phase.STARTING, Phase.AWAY):
             return []
         known.phase = Phase.UP
@@ -227,7 +227,7 @@ class Children:
         if known is None:
             return []
         known.phase = Phase.AWAY
-        self._fallen.pop(child, None)
+        self._deferred.pop(child, None)
         if self._awaited == child:
             self._awaited = None
         if self._stopping == child and not self._is_final and known.restart is not TEMPORARY:
@@ -257,7 +257,7 @@ class Children:
         """Remove a child that has ended permanently, because it was stopped or its node was lost."""
         if self._children.pop(child, None) is None:
             return []
-        self._fallen.pop(child, None)
+        self._deferred.pop(child, None)
         if self._stopping == child:
             self._stopping = None
         if self._awaited == child:
@@ -266,7 +266,7 @@ class Children:
             self._stops.remove(child)
         return self._advance()
 
-    # ---- beginning and end of the supervisor itself ----------------------------------------------
+    # ---- stopping and restarting the supervisor --------------------------------------------------
 
     def close(self, *, is_final: bool) -> list[Directive]:
         """Stop all children because the supervisor is stopping. `Closed` follows when they have stopped.
@@ -274,9 +274,9 @@ class Children:
         Args:
             is_final: Whether they end permanently. Otherwise all but TEMPORARY children are kept for `reopen`.
         """
-        for child in self._fallen:  # went down before `declare`
+        for child in self._deferred:  # went down before `declare`
             self._children[child].phase = Phase.DOWN
-        self._fallen.clear()
+        self._deferred.clear()
         self._is_closing = True
         self._is_closed = self._is_listening = False
         self._is_final = self._is_final or is_final
@@ -292,7 +292,7 @@ class Children:
         self._has_given_up = False
         self._is_unsorted = False
         self._is_listening = self._declares
-        self._fallen: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
+        self._deferred: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
         for child in self._children.values():
             child.failures = 0
@@ -305,7 +305,7 @@ class Children:
         if child is None or child.phase is Phase.DOWN:
             return []
         if self._is_listening:
-            self._fallen[key] = has_failed
+            self._deferred[key] = has_failed
             return []
         return self._decide(key, now, has_failed=has_failed)
 
@@ -336,21 +336,21 @@ class Children:
         if self._is_root or not isinstance(self._strategy, (OneForAll, RestForOne)):
             child.phase = Phase.STARTING
             return [Start(key, delay, key, window.count, child.is_failing), *self._advance()]
-        self._take_along(key)
+        self._plan_group_restart(key)
         self._pending = (delay, key, window.count)
         return self._advance()
 
-    def _take_along(self, key: Hashable) -> None:
+    def _plan_group_restart(self, key: Hashable) -> None:
         """Plan to stop the siblings that restart with a failed child, then to start all children that are down."""
         order = list(self._children)
         first = 0 if isinstance(self._strategy, OneForAll) else order.index(key)
         still = (Phase.DOWN, Phase.AWAY)
-        doomed = {other for other in order[first:] if self._children[other].phase not in still}
-        if self._awaited in doomed:
+        to_stop = {other for other in order[first:] if self._children[other].phase not in still}
+        if self._awaited in to_stop:
             self._awaited = None
-        doomed.update(self._stops)
-        doomed.discard(self._stopping)
-        self._stops = [other for other in order if other in doomed]
+        to_stop.update(self._stops)
+        to_stop.discard(self._stopping)
+        self._stops = [other for other in order if other in to_stop]
         self._is_unsorted = True
 
     def _advance(self) -> list[Directive]:

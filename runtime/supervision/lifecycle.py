@@ -47,7 +47,7 @@ class Lifecycle:
         self.locator = Locator(host, router, self.registry)
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng, patience)
-        self.spawner = self.registry.starter = Spawner(host, router, system, self)
+        self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
         self.watchers = WatcherSide(host, system, self)
         self.watched = WatchedSide(host, system, self)
         self.handover = WatchHandover(host, system, self)

@@ -21,20 +21,20 @@ if TYPE_CHECKING:
 class RowNotes:
     """Writes the notes of one node's actors to the registry."""
 
-    def __init__(self, host: Host, register: Registry) -> None:
+    def __init__(self, host: Host, registry: Registry) -> None:
         """Start with no writes in flight."""
         self._host = host
-        self._registry = register
+        self._registry = registry
         self._writing: dict[RowId, asyncio.Task[None]] = {}
 
     def note(self, spawn_state: SpawnState) -> None:
         """Write an actor's notes in the background if they have changed."""
-        if _is_behind(spawn_state):
+        if _outdated_row(spawn_state):
             self._host.background(self.write(spawn_state))
 
     async def write(self, spawn_state: SpawnState) -> None:
         """Write an actor's current notes, and wait until all replicas have them."""
-        while (row := _is_behind(spawn_state)) is not None:
+        while (row := _outdated_row(spawn_state)) is not None:
             task = self._writing.get(row.id)
             if task is None:
                 task = self._writing[row.id] = self._host.background(self._write(spawn_state, row))
@@ -57,7 +57,7 @@ class RowNotes:
             del self._writing[row.id]
 
 
-def _is_behind(spawn_state: SpawnState) -> Row | None:
+def _outdated_row(spawn_state: SpawnState) -> Row | None:
     """Return the actor's row if it has notes that still need to be written, otherwise None."""
     return (
         spawn_state.row

@@ -29,18 +29,18 @@ from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
-from ..registry.registry import placement_to_wire
+from ..registry.host_choice import placement_to_wire
 from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
-AGAIN = 0.02
+RETRY_DELAY = 0.02
 """Seconds between retries while the registry catches up with an actor that has just ended or moved."""
 
-AWAY = 1.0
+LEAVE_DELAY = 1.0
 """Seconds for which a leaving node may remain a member after closing its connections."""
 
-REPORT = 5.0
+REPORT_TIMEOUT = 5.0
 """Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class Spawner:
         self._registry = lifecycle.registry
         self._router = router
         self._system = system
-        self._at_hand: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
+        self._local_arguments: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
         self._ended: dict[RowId, str] = {}
         """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
@@ -70,7 +70,7 @@ class Spawner:
         system.verbs["has"] = self._on_has
         system.verbs["load"] = self._on_load
 
-    # ---- where the spawn was called --------------------------------------------------------------
+    # ---- on the spawner's node -------------------------------------------------------------------
 
     async def spawn(
         self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
@@ -94,11 +94,11 @@ class Spawner:
             # Copy the arguments now, because the turn may change them before it commits.
             args, kwargs = cast("tuple[Any, Any]", self._host.codec.copy((props.args, props.kwargs)))
             props = replace(props, args=args, kwargs=kwargs)
-        self._take(parent, ref, restart, is_up=False, is_named=name is not None)
+        self._add_child(parent, ref, restart, is_up=False, is_named=name is not None)
         found = None if was_child else parent
         begin = partial(self._begin, ref, props, restart, on, parent, found, is_named=name is not None)
         if transaction is not None:
-            transaction.keep(partial(self._begin_kept, begin, ref), partial(self._gone, ref, found))
+            transaction.keep(partial(self._begin_deferred, begin, ref), partial(self._gone, ref, found))
             return ref
         return await begin()
 
@@ -126,11 +126,11 @@ class Spawner:
             await self._lifecycle.notes.write(require_spawn_state(parent))
         kind, key = self._host.kinds.named(ref._type_name), ref._key
         if where is not None and not is_new and parent is not None and await self._is_up(where, kind, key):
-            family = self._lifecycle.supervisors.family_of(parent)
-            self._lifecycle.supervisors.carry_out(parent, family, family.up(ref, monotonic()))
+            children = self._lifecycle.supervisors.ensure_children(parent)
+            self._lifecycle.supervisors.execute(parent, children, children.up(ref, monotonic()))
         return self._ref(kind, key, where or self._host.node_id)
 
-    async def _begin_kept(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
+    async def _begin_deferred(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
         """Run a spawn that a transaction deferred. No caller is waiting, so a failure becomes a dead letter."""
         try:
             await begin()
@@ -140,8 +140,8 @@ class Spawner:
     def _gone(self, ref: ActorRef, parent: Cell | None) -> None:
         """Forget a child that was not started."""
         if parent is not None:
-            family = self._lifecycle.supervisors.family_of(parent)
-            self._lifecycle.supervisors.carry_out(parent, family, family.gone(ref))
+            children = self._lifecycle.supervisors.ensure_children(parent)
+            self._lifecycle.supervisors.execute(parent, children, children.gone(ref))
 
     async def supervise(self, cls: type[Any], name: str) -> ActorRef:
         """Start a supervisor once for the cluster; see `Node.supervise`."""
@@ -153,9 +153,9 @@ class Spawner:
 
     async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
         """Start a supervisor's declared children in order, both kept and new ones."""
-        family = self._lifecycle.supervisors.family_of(parent)
+        children = self._lifecycle.supervisors.ensure_children(parent)
         specs = specs_of(supervisor)
-        kept = {cast("ActorRef", child): cast("ActorRef", child) for child in family}
+        kept = {cast("ActorRef", child): cast("ActorRef", child) for child in children}
         declared: list[tuple[ActorRef, Restart]] = []
         spawn_state = spawn_state_of(parent)
         if spawn_state is not None:
@@ -164,8 +164,8 @@ class Spawner:
             for spec in specs:
                 if spawn_state is None or spec.name not in (spawn_state.removed or ()):
                     declared.append((await self._declared(parent, spec, kept), spec.restart))
-            await self._lifecycle.supervisors.take_over(parent, family)
-            self._lifecycle.supervisors.carry_out(parent, family, family.declare(declared, monotonic()))
+            await self._lifecycle.supervisors.take_over(parent, children)
+            self._lifecycle.supervisors.execute(parent, children, children.declare(declared, monotonic()))
         finally:
             if spawn_state is not None:
                 spawn_state.is_declaring = False
@@ -179,9 +179,9 @@ class Spawner:
         ref = self._ref(kind, key, self._host.node_id)
         where, is_new = await self._create(ref, spec.props, spec.restart, spec.on, parent, is_named=True, is_held=True)
         if not is_new:
-            self._take(parent, ref, spec.restart, is_up=where is not None and await self._is_up(where, kind, key))
+            self._add_child(parent, ref, spec.restart, is_up=where is not None and await self._is_up(where, kind, key))
         if where is None:
-            self._take(parent, ref, spec.restart, is_up=False)
+            self._add_child(parent, ref, spec.restart, is_up=False)
             self._lifecycle.supervisors.away(parent, ref)
         return self._ref(kind, key, where or self._host.node_id)
 
@@ -201,7 +201,7 @@ class Spawner:
     def _cannot_travel(self, props: Props[Any]) -> CodecError:
         """Return an error that names the constructor argument that cannot be encoded."""
         error = self._host.codec.explain_arguments(props.args, props.kwargs)
-        what = f"props({props.cls.__qualname__}, …): {error}; with on=Local() it need not"
+        what = f"props({props.cls.__qualname__}, …): {error}; with on=Local() it need not be encoded"
         return CodecError(what, error.path)
 
     async def _create(
@@ -228,7 +228,7 @@ class Spawner:
                 raise self._cannot_travel(props) from None
         parent_ref = None if parent is None else parent.me
         me = self._registry.me
-        assert me is not None, "who runs has a view that holds it"
+        assert me is not None, "a running node is in its own view"
         if is_local and not is_named:
             self._start(kind, ref._key, SpawnState(args, kwargs, restart, parent_ref, is_down=is_held))
             return me[0], True
@@ -244,16 +244,16 @@ class Spawner:
             (0, 0),
         )
         if is_local:
-            self._at_hand[row.claim] = args, kwargs
+            self._local_arguments[row.claim] = args, kwargs
         try:
             while True:
                 found, is_new = await self._claim(row, is_held=is_held)
                 where = found.host
                 if where is None or is_new or await self._is_there(where[0], kind, ref._key):
                     return None if where is None else where[0], is_new
-                await self._host.wait_for_view(AGAIN)  # the leader does not know yet that the actor has ended
+                await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has ended
         finally:
-            self._at_hand.pop(row.claim, None)
+            self._local_arguments.pop(row.claim, None)
 
     async def _claim(self, row: Row, *, is_held: bool) -> tuple[Row, bool]:
         """Call `Registry.claim` in a way that `refuse_spawns` can interrupt.
@@ -271,7 +271,7 @@ class Spawner:
         except TimeoutError:
             if not limit.expired():
                 raise
-            what, node = display(row.id[0], (SPAWNED, row.id[1])), self._host.node_id
+            what, node = display(row.type_name, (SPAWNED, row.path)), self._host.node_id
             raise NodeStopped(
                 f"{what} was not started: node {node} leaves, and there is no other that could run it",
                 certainty=NOT_SENT,
@@ -304,14 +304,14 @@ class Spawner:
         except CallError:
             return False
 
-    def _take(
+    def _add_child(
         self, parent: Cell | None, ref: ActorRef, restart: Restart, *, is_up: bool, is_named: bool = True
     ) -> None:
         """Add a child to its parent's children."""
         if parent is None:
             return
-        family = self._lifecycle.supervisors.family_of(parent)
-        if family.is_closing:
+        children = self._lifecycle.supervisors.ensure_children(parent)
+        if children.is_closing:
             raise ActorStopped(
                 f"{parent.name} is about to end, and starts no more children",
                 certainty=NOT_SENT,
@@ -320,7 +320,7 @@ class Spawner:
             )
         if parent.spawn_state is not None and (removed := require_spawn_state(parent).removed):
             removed.discard(child_name(parent.me, ref))
-        family.add(ref, restart, is_up=is_up, is_named=is_named)
+        children.add(ref, restart, is_up=is_up, is_named=is_named)
 
     def _ref(self, kind: Kind, key: Any, node: str) -> ActorRef:
         return ref_class(kind.actor)(self._router, kind.name, key, node)
@@ -344,7 +344,7 @@ class Spawner:
                 if host is None:
                     return
                 if host[0] == last:  # the leader does not know yet that the actor has left that node
-                    await self._host.wait_for_view(AGAIN)
+                    await self._host.wait_for_view(RETRY_DELAY)
                 where = host[0]
             try:
                 if await self._system.call(where, "stop", name, key, *how) is not None:
@@ -353,7 +353,7 @@ class Spawner:
                 is_member = where in self._host.kinds.members
                 if is_member and not how and (where == last or not isinstance(error, Unreachable)):
                     raise
-                await self._host.wait_for_view(AWAY if is_member and not how else AGAIN)
+                await self._host.wait_for_view(LEAVE_DELAY if is_member and not how else RETRY_DELAY)
             last = where
 
     async def locate(self, ref: ActorRef, *, afresh: bool = False) -> str:
@@ -368,17 +368,17 @@ class Spawner:
         """Return whether a spawned actor's last known location is a current member."""
         return self._registry.locations.of(ref._type_name, ref._key, ref._node or "") is not None
 
-    # ---- where the actor lives ---------------------------------------------------------------------
+    # ---- on the actor's node ---------------------------------------------------------------------
 
-    async def begin(self, row: Row, kin: Sequence[Row], *, is_held: bool) -> None:
+    async def begin(self, row: Row, children: Sequence[Row], *, is_held: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader.
 
         Raises:
             CodecError: If this node cannot decode the arguments.
             Unreachable: If this node does not host the class.
         """
-        kinds, key = self._host.kinds, (SPAWNED, row.id[1])
-        kind = kinds.named(row.id[0])
+        kinds, key = self._host.kinds, (SPAWNED, row.path)
+        kind = kinds.named(row.type_name)
         while (cell := kind.cells.get(key)) is not None and (
             cell.spawn_state is None
             or (held := require_spawn_state(cell).row) is None
@@ -386,12 +386,13 @@ class Spawner:
         ):
             await self._host.next_retired()  # wait for the previous actor of this name to end
         if cell is not None:
-            assert cell.spawn_state is not None, "a spawned actor has a life"
             require_spawn_state(cell).row = row
             return
         if self._ended.get(row.id) == row.claim:
             return  # the actor has already ended, and that report is in flight
-        args, kwargs = self._at_hand.get(row.claim) or self._host.codec.unpack(self._host.codec.unpack(row.spec)[0])
+        args, kwargs = self._local_arguments.get(row.claim) or self._host.codec.unpack(
+            self._host.codec.unpack(row.spec)[0]
+        )
         parent = None if row.parent is None else kinds.ref_by_name(*row.parent, None)
         if parent is not None and is_spawned(parent._key):
             parent = kinds.ref_by_name(parent._type_name, parent._key, self._host.node_id)
@@ -399,35 +400,35 @@ class Spawner:
         spawn_state.notes = row.notes
         cell = self._start(kind, key, spawn_state)
         self._lifecycle.watchers.resume(cell)
-        for child in kin:
+        for child in children:
             if child.host is not None:
-                self._registry.locations.learn(child.id[0], (SPAWNED, child.id[1]), child.host)
-        children = [(kinds.ref_by_name(c.id[0], (SPAWNED, c.id[1]), self._host.node_id), c.restart) for c in kin]
-        if children:
-            self._lifecycle.supervisors.take_kin(cell, children)
+                self._registry.locations.learn(child.type_name, (SPAWNED, child.path), child.host)
+        refs = [(kinds.ref_by_name(c.type_name, (SPAWNED, c.path), self._host.node_id), c.restart) for c in children]
+        if refs:
+            self._lifecycle.supervisors.restore_children(cell, refs)
 
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
         """Replace the constructor arguments of a kept child that is about to restart."""
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is None or cell.is_going or cell.spawn_state is None:
             return False
-        if require_spawn_state(cell).is_down:
-            cell.spawn_state.args, cell.spawn_state.kwargs = tuple(args), kwargs
+        spawn_state = require_spawn_state(cell)
+        if spawn_state.is_down:
+            spawn_state.args, spawn_state.kwargs = tuple(args), kwargs
         return True
 
-    # ---- the end of a life -------------------------------------------------------------------------
+    # ---- ending and moving -----------------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
         """Report that a spawned actor's cell was removed, because the actor has ended or is moving."""
-        spawn_state, name, key = spawn_state_of(cell), cell.kind.name, cell.key
-        assert spawn_state is not None, "a keyed actor has no life of its own"
+        spawn_state, name, key = require_spawn_state(cell), cell.kind.name, cell.key
         me = self._registry.me
         self._router.routes.found(name, key)
         if spawn_state.outlives_its_node and (reason == FENCED or (reason == "leaving" and self.has_successors())):
             if reason == "leaving" and me is not None:
-                assert spawn_state.row is not None, "who outlives its node has a row"
+                assert spawn_state.row is not None, "an actor that outlives its node has a row"
                 self._report(spawn_state.row, self._release(spawn_state.row, me))
-            self._lifecycle.supervisors.gone_on(cell)
+            self._lifecycle.supervisors.moved(cell)
             self._lifecycle.watched.moved(name, key)
             return
         if spawn_state.row is None:
@@ -459,10 +460,10 @@ class Spawner:
         task.add_done_callback(done)
 
     async def reported(self, name: str, key: Any) -> None:
-        """Wait up to `REPORT` seconds until the registry and the supervisor know that an actor has ended."""
+        """Wait up to `REPORT_TIMEOUT` seconds until the registry and the supervisor know that an actor has ended."""
         task = self._reports.get((name, key[1])) if is_spawned(key) else None
         if task is not None:
-            await asyncio.wait([task], timeout=REPORT)
+            await asyncio.wait([task], timeout=REPORT_TIMEOUT)
 
     async def handed_over(self, seconds: float) -> None:
         """Wait up to `seconds` until other members have taken over this leaving node's actors and rows."""
@@ -472,7 +473,7 @@ class Spawner:
         if self._reports:
             await asyncio.wait(list(self._reports.values()), timeout=seconds)
         while not (self._registry.is_clear and self._lifecycle.locator.is_clear) and monotonic() < end:
-            await self._host.wait_for_view(AGAIN)
+            await self._host.wait_for_view(RETRY_DELAY)
 
     def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""

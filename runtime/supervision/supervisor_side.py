@@ -39,10 +39,10 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
-SOON = 0.005
+STALE_DELAY = 0.005
 """Seconds until the next attempt to reach an actor that has just left its node."""
 
-AGAIN = 1.0
+RETRY_DELAY = 1.0
 """Seconds until an unanswered request is retried. A new view ends the wait early."""
 
 _WITH_THE_NODE = frozenset({"leaving", "lost"})
@@ -77,10 +77,10 @@ class SupervisorSide:
         self._root_strategy = root
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
-        self._orders = ChildSide(host, system, lifecycle, patience)
+        self._child_side = ChildSide(host, system, lifecycle, patience)
         system.verbs["report"] = self._on_report
 
-    # ---- at the child's node: what happens is reported -------------------------------------------
+    # ---- at the child's node: sending reports ----------------------------------------------------
 
     def started(self, cell: Cell) -> None:
         """Report that a spawned actor is up: it was constructed and `on_start` has run."""
@@ -109,15 +109,15 @@ class SupervisorSide:
         elif spawn_state.parent is not None and not self._lifecycle.spawner.is_elsewhere(spawn_state.parent):
             self._report(cell, "known")  # the supervisor was lost: check whether it has a successor
 
-    def gone_on(self, cell: Cell) -> None:
+    def moved(self, cell: Cell) -> None:
         """Tell a local supervisor that its child is moving to another node."""
         spawn_state = require_spawn_state(cell)
         if spawn_state.parent is None or spawn_state.is_orphan:
-            self._hear(None, self.root, cell.me, "gone", "")
+            self._handle_event(None, self.root, cell.me, "gone", "")
             return
         parent = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
-        if parent is not None and (family := children_of(parent)) is not None:
-            if family.stopping == cell.me:
+        if parent is not None and (children := children_of(parent)) is not None:
+            if children.stopping == cell.me:
                 return  # the pending `Stop` handles the move
             self.away(parent, cell.me)
 
@@ -128,12 +128,12 @@ class SupervisorSide:
     def _report(self, cell: Cell, event: str, reason: str = "") -> asyncio.Task[None] | None:
         spawn_state = require_spawn_state(cell)
         if spawn_state.parent is None or spawn_state.is_orphan:
-            self._hear(None, self.root, cell.me, event, reason)
+            self._handle_event(None, self.root, cell.me, event, reason)
             return None
         if not self._is_here(spawn_state.parent):
             return self._host.background(self._report_to(spawn_state.parent, cell, event, reason))
-        if not self._hear_at(spawn_state.parent, cell.me, event, reason):
-            self._stand_in(cell, event)
+        if not self._deliver_report(spawn_state.parent, cell.me, event, reason):
+            self._move_to_root(cell, event)
         above = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
         if event != "gone" or above is None or above.spawn_state is None:
             return None
@@ -142,12 +142,12 @@ class SupervisorSide:
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
         spawn_state = require_spawn_state(cell)
 
-        def is_void() -> bool:  # a newer state has superseded this report
+        def is_obsolete() -> bool:  # a newer state has superseded this report
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
-        known = await self._order(parent, "report", cell.me, event, reason, is_void=is_void)
-        if not known and not is_void():
-            self._stand_in(cell, event)
+        known = await self._request(parent, "report", cell.me, event, reason, is_obsolete=is_obsolete)
+        if not known and not is_obsolete():
+            self._move_to_root(cell, event)
 
     def _is_here(self, ref: ActorRef) -> bool:
         """Return whether an actor runs on this node or would be activated here."""
@@ -157,7 +157,7 @@ class SupervisorSide:
             return False
         return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key) == self._host.node_id
 
-    def _stand_in(self, cell: Cell, event: str) -> None:
+    def _move_to_root(self, cell: Cell, event: str) -> None:
         """Put an actor under the root, because its supervisor is unreachable or does not know it."""
         spawn_state = require_spawn_state(cell)
         if spawn_state.is_orphan or event == "gone" or cell.kind.cells.get(cell.key) is not cell:
@@ -165,7 +165,7 @@ class SupervisorSide:
         spawn_state.is_orphan = True
         self._host.log.warning("an actor's supervisor is gone: the root stands in", actor=cell.name)
         self.root.add(cell.me, spawn_state.restart, is_up=event == "up")
-        self._hear(None, self.root, cell.me, "failed" if event == "known" else event, "")
+        self._handle_event(None, self.root, cell.me, "failed" if event == "known" else event, "")
 
     def adopt(self, cell: Cell) -> bool:
         """Put an actor back under its parent if it was an orphan. Return whether it is up."""
@@ -183,17 +183,17 @@ class SupervisorSide:
         where = self._host.kinds.members.get(child._node or "")
         if where is not None:  # otherwise the child would count as lost when its previous node leaves
             self._registry.locations.learn(child._type_name, child._key, where.identity)
-        knows = self._hear_at(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
+        knows = self._deliver_report(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
         cell = self._host.kinds.named(name).cells.get(key)
         if event == "gone" and cell is not None and cell.spawn_state is not None:
             await self._lifecycle.notes.write(require_spawn_state(cell))
         return knows
 
-    def _hear_at(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
+    def _deliver_report(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
         """Deliver a report to a local supervisor. Return False if the supervisor does not know the child."""
         cell = self._host.kinds.named(parent._type_name).cells.get(parent._key)
-        family = children_of(cell)
-        if cell is None or family is None or child not in family:
+        children = children_of(cell)
+        if cell is None or children is None or child not in children:
             if cell is None or not cell.kind.supervises:
                 return event == "gone"
             # A declaring supervisor does not know all its children yet. It queries their state afterwards.
@@ -201,50 +201,57 @@ class SupervisorSide:
                 cell.spawn_state is not None and require_spawn_state(cell).is_declaring
             )
             return is_declaring or event in ("gone", "known")
-        self._hear(cell, family, child, event, reason)
+        self._handle_event(cell, children, child, event, reason)
         return True
 
-    def _hear(self, parent: Cell | None, family: Children, child: ActorRef, event: str, reason: str) -> None:
+    def _handle_event(self, parent: Cell | None, children: Children, child: ActorRef, event: str, reason: str) -> None:
         now = monotonic()
         directives: list[Directive] = []
         match event:
             case "up":
-                directives = family.up(child, now)
+                directives = children.up(child, now)
             case "failed":
-                directives = family.failed(child, now)
+                directives = children.failed(child, now)
             case "ended":
-                directives = family.ended(child, now)
+                directives = children.ended(child, now)
             case "halted":
-                directives = family.halted(child)
+                directives = children.halted(child)
             case "gone":
-                if parent is not None and reason == "stopped" and not family.is_closing and family.stopping != child:
+                if (
+                    parent is not None
+                    and reason == "stopped"
+                    and not children.is_closing
+                    and children.stopping != child
+                ):
                     leave_out(parent, child)
-                directives = family.gone(child)
+                directives = children.gone(child)
             case _:  # "known" only checks that the supervisor knows the child
                 pass
-        self.carry_out(parent, family, directives)
+        self.execute(parent, children, directives)
 
-    def carry_out(self, parent: Cell | None, family: Children, directives: Iterable[Directive]) -> None:
+    def execute(self, parent: Cell | None, children: Children, directives: Iterable[Directive]) -> None:
         """Execute the directives for a supervisor's children. `parent` is None for the root."""
         for directive in directives:
             match directive:
                 case Start(child):
-                    self._start(parent, family, cast("ActorRef", child), directive)
+                    self._start(parent, children, cast("ActorRef", child), directive)
                 case Stop(child, is_final):
                     ref = cast("ActorRef", child)
-                    reason = self._closing[family][1] if family in self._closing else "stopped"
-                    if reason in _WITH_THE_NODE and family.is_named(ref) and not self._is_here(ref):
-                        self._host.loop.call_soon(self._hear, parent, family, ref, "gone", "")  # it keeps running
+                    reason = self._closing[children][1] if children in self._closing else "stopped"
+                    if reason in _WITH_THE_NODE and children.is_named(ref) and not self._is_here(ref):
+                        self._host.loop.call_soon(
+                            self._handle_event, parent, children, ref, "gone", ""
+                        )  # it keeps running
                         continue
-                    if not (self._is_here(ref) and family.is_named(ref)):
+                    if not (self._is_here(ref) and children.is_named(ref)):
                         reason = "stopped"
-                    self._host.background(self._halt(parent, family, ref, reason if is_final else None))
+                    self._host.background(self._halt(parent, children, ref, reason if is_final else None))
                 case End(child):
                     ref = cast("ActorRef", child)
                     if self._is_here(ref):
-                        self._orders.end(ref._type_name, ref._key)
+                        self._child_side.end(ref._type_name, ref._key)
                     else:
-                        self._host.background(self._order(ref, "end"))
+                        self._host.background(self._request(ref, "end"))
                 case Escalate(child, restarts):
                     assert parent is not None, "the root never fails"
                     self._escalate(parent, cast("ActorRef", child), restarts)
@@ -253,34 +260,38 @@ class SupervisorSide:
                     if parent.spawn_state is not None and parent.kind.supervises:
                         self.started(parent)
                 case Closed():
-                    if family in self._closing:  # absent if the node is stopping and `close` was cancelled
-                        self._closing[family][0].set_result(None)
+                    if children in self._closing:  # absent if the node is stopping and `close` was cancelled
+                        self._closing[children][0].set_result(None)
 
-    def _start(self, parent: Cell | None, family: Children, child: ActorRef, start: Start) -> None:
+    def _start(self, parent: Cell | None, children: Children, child: ActorRef, start: Start) -> None:
         cause = cast("ActorRef | None", start.cause)
         rest = (start.delay, cause, start.restarts, start.is_failing)
-        if not self._orders.revive(child._type_name, child._key, *rest):
-            self._host.background(self._start_there(parent, family, child, rest))
+        if not self._child_side.revive(child._type_name, child._key, *rest):
+            self._host.background(self._start_there(parent, children, child, rest))
 
-    async def _start_there(self, parent: Cell | None, family: Children, child: ActorRef, rest: tuple[Any, ...]) -> None:
-        if not await self._order(child, "start", *rest):
-            self._hear(parent, family, child, "gone", "")
+    async def _start_there(
+        self, parent: Cell | None, children: Children, child: ActorRef, rest: tuple[Any, ...]
+    ) -> None:
+        if not await self._request(child, "start", *rest):
+            self._handle_event(parent, children, child, "gone", "")
 
-    async def _halt(self, parent: Cell | None, family: Children, child: ActorRef, reason: str | None) -> None:
+    async def _halt(self, parent: Cell | None, children: Children, child: ActorRef, reason: str | None) -> None:
         """Stop a child, permanently if `reason` is given, and report the result to `Children`."""
         if reason is not None:
             await self._lifecycle.spawner.stop(child, reason, True)
-            self._hear(parent, family, child, "gone", "")
+            self._handle_event(parent, children, child, "gone", "")
             return
         # A child that is lost meanwhile restarts on another node, and must not be halted there.
-        is_kept = await self._order(child, "halt", is_void=lambda: family.stopping != child)
-        if is_kept and family.stopping != child and child in family and not family.is_closing:
-            self._start(parent, family, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
-        elif is_kept or family.stopping == child:
-            self._hear(parent, family, child, "halted" if is_kept else "gone", "")
+        is_kept = await self._request(child, "halt", is_obsolete=lambda: children.stopping != child)
+        if is_kept and children.stopping != child and child in children and not children.is_closing:
+            self._start(parent, children, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
+        elif is_kept or children.stopping == child:
+            self._handle_event(parent, children, child, "halted" if is_kept else "gone", "")
 
-    async def _order(self, ref: ActorRef, verb: str, *rest: Any, is_void: Callable[[], bool] = lambda: False) -> Any:
-        """Send a request to an actor's current node until it replies; None if the actor has ended or `is_void()`."""
+    async def _request(
+        self, ref: ActorRef, verb: str, *rest: Any, is_obsolete: Callable[[], bool] = lambda: False
+    ) -> Any:
+        """Send a request to an actor's current node until it replies; None if the actor ended or `is_obsolete()`."""
         where = ""
         while True:
             is_again, last = bool(where), where
@@ -288,15 +299,15 @@ class SupervisorSide:
                 where = await self._lifecycle.spawner.locate(ref, afresh=is_again)
             except CallError:
                 return None
-            if is_void():
+            if is_obsolete():
                 return None
             if where == last:  # the leader does not know yet that the actor has left that node
-                await self._host.wait_for_view(SOON)
+                await self._host.wait_for_view(STALE_DELAY)
             try:
                 done = await self._system.call(where, verb, ref._type_name, ref._key, *rest)
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=where, verb=verb, error=str(error))
-                await self._host.wait_for_view(AGAIN)
+                await self._host.wait_for_view(RETRY_DELAY)
                 continue
             if done is not None:
                 return done
@@ -307,39 +318,39 @@ class SupervisorSide:
         self._host.log.error("too many restarts: the supervisor fails", actor=parent.name, child=repr(child), why=what)
         parent.fail(TooManyRestarts(f"{parent.name}: {what}; the last was that of {child!r}"))
 
-    # ---- the supervisor's own beginning and end --------------------------------------------------
+    # ---- starting and stopping the supervisor ----------------------------------------------------
 
-    def family_of(self, parent: Cell) -> Children:
+    def ensure_children(self, parent: Cell) -> Children:
         """Return the `Children` of a local actor, creating it on first use."""
-        if (family := children_of(parent)) is None:
-            family = parent.children = self._new_family(parent, declares=parent.kind.supervises)
-        return family
+        if (children := children_of(parent)) is None:
+            children = parent.children = self._new_children(parent, declares=parent.kind.supervises)
+        return children
 
-    def _new_family(self, parent: Cell, *, declares: bool) -> Children:
+    def _new_children(self, parent: Cell, *, declares: bool) -> Children:
         return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
 
-    async def adopt_children(self, parent: Cell, family: Children) -> None:
+    async def adopt_children(self, parent: Cell, children: Children) -> None:
         """Resume supervising the undeclared children that an actor found at its start."""
-        await self.take_over(parent, family)
-        if family.is_listening:  # false if the parent is already stopping
-            self.carry_out(parent, family, family.declare((), monotonic()))
+        await self.take_over(parent, children)
+        if children.is_listening:  # false if the parent is already stopping
+            self.execute(parent, children, children.declare((), monotonic()))
 
-    async def take_over(self, parent: Cell, family: Children) -> None:
+    async def take_over(self, parent: Cell, children: Children) -> None:
         """Query the actual state of the children that a starting supervisor has inherited."""
-        await asyncio.gather(*(self._learn(parent, family, cast("ActorRef", child)) for child in family))
+        await asyncio.gather(*(self._learn(parent, children, cast("ActorRef", child)) for child in children))
 
-    async def _learn(self, parent: Cell, family: Children, child: ActorRef) -> None:
-        while family.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
+    async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
+        while children.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
             where = self._registry.locations.of(child._type_name, child._key, child._node or "")
             try:
                 event = where and await self._system.call(where, "take_over", child._type_name, child._key)
             except CallError:
-                await self._host.wait_for_view(AGAIN)
+                await self._host.wait_for_view(RETRY_DELAY)
                 continue
             if event is None:
                 self.away(parent, child)
             else:
-                self._hear(parent, family, child, event, "")
+                self._handle_event(parent, children, child, event, "")
             return
 
     async def close(self, parent: Cell, reason: str) -> None:
@@ -347,8 +358,8 @@ class SupervisorSide:
 
         The children of a `Supervisor` that may restart keep their cells and stay down.
         """
-        family = children_of(parent)
-        if family is None:
+        children = children_of(parent)
+        if children is None:
             return
         is_kept = (
             parent.spawn_state is not None
@@ -357,23 +368,23 @@ class SupervisorSide:
             and issubclass(parent.kind.actor.cls, Supervisor)
         )
         closed = self._host.loop.create_future()
-        self._closing[family] = closed, reason if reason in _WITH_THE_NODE else "stopped"
+        self._closing[children] = closed, reason if reason in _WITH_THE_NODE else "stopped"
         try:
-            self.carry_out(parent, family, family.close(is_final=not is_kept))
+            self.execute(parent, children, children.close(is_final=not is_kept))
             await closed
         finally:
-            del self._closing[family]
+            del self._closing[children]
         if not is_kept:
             parent.children = None
 
-    def take_kin(self, parent: Cell, kin: Iterable[tuple[ActorRef, Restart]]) -> None:
+    def restore_children(self, parent: Cell, existing: Iterable[tuple[ActorRef, Restart]]) -> None:
         """Restore the children of a supervisor that restarts here after its node left or was lost."""
-        family = parent.children = self._new_family(parent, declares=True)
-        for child, restart in kin:
+        children = parent.children = self._new_children(parent, declares=True)
+        for child, restart in existing:
             is_up = self._lifecycle.spawner.is_elsewhere(child)
-            family.add(child, restart, is_up=is_up)
+            children.add(child, restart, is_up=is_up)
             if not is_up:
-                family.moved(child)
+                children.moved(child)
 
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor has a parent on this node that stops it in order."""
@@ -407,21 +418,22 @@ class SupervisorSide:
 
     def away(self, parent: Cell, child: ActorRef) -> None:
         """Mark a child as lost or waiting for a node. The registry either starts or ends it."""
-        if (family := children_of(parent)) is not None and not self._is_here(child):
-            self.carry_out(parent, family, family.moved(child))
-            self._host.background(self._ask_for(parent, family, child))
+        if (children := children_of(parent)) is not None and not self._is_here(child):
+            self.execute(parent, children, children.moved(child))
+            self._host.background(self._remove_if_ended(parent, children, child))
 
-    async def _ask_for(self, parent: Cell, family: Children, child: ActorRef) -> None:
+    async def _remove_if_ended(self, parent: Cell, children: Children, child: ActorRef) -> None:
         """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
         host, reason = None, None
         with contextlib.suppress(CallError):
             host, reason = await self._registry.find(child._type_name, child._key)
         if host is None:
-            self._hear(parent, family, child, "gone", reason or "lost")
+            self._handle_event(parent, children, child, "gone", reason or "lost")
 
 
 def leave_out(parent: Cell, child: ActorRef) -> None:
     """Record that a declared child was stopped permanently, so later starts of its parent skip it."""
     name = child_name(parent.me, child)
-    if parent.spawn_state is not None and name in require_spawn_state(parent).declared:
-        require_spawn_state(parent).removed = (require_spawn_state(parent).removed or set()) | {name}
+    spawn_state = spawn_state_of(parent)
+    if spawn_state is not None and name in spawn_state.declared:
+        spawn_state.removed = (spawn_state.removed or set()) | {name}

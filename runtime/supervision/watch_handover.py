@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
-WITNESSES = 2
+BACKUPS = 2
 """The number of members that store a record, besides the watcher's node."""
 
-AGAIN = 0.5
+RETRY_DELAY = 0.5
 """Seconds until an unanswered request is retried; also the delay between the first and the second backup."""
 
 BATCH = 200
@@ -46,7 +46,7 @@ WatchId = tuple[Target, Target]
 
 
 @dataclass(frozen=True, slots=True)
-class Will:
+class WatchRecord:
     """The data needed to resume a watch on another node.
 
     Attributes:
@@ -65,7 +65,7 @@ class Will:
     host: Identity | None
     since: int
     run: Identity
-    witnesses: tuple[Identity, ...] = ()
+    backups: tuple[Identity, ...] = ()
 
     @property
     def id(self) -> WatchId:
@@ -75,15 +75,15 @@ class Will:
     def to_wire(self) -> list[Any]:
         """Encode the record as plain values."""
         host = None if self.host is None else [*self.host]
-        return [*self.id, self.hint, host, self.since, [*self.run], [[*run] for run in self.witnesses]]
+        return [*self.id, self.hint, host, self.since, [*self.run], [[*run] for run in self.backups]]
 
 
-def will_from_wire(parts: list[Any]) -> Will:
+def record_from_wire(parts: list[Any]) -> WatchRecord:
     """Decode a record from plain values."""
-    watcher, target, hint, host, since, run, witnesses = parts
+    watcher, target, hint, host, since, run, backups = parts
     known = None if host is None else (host[0], host[1])
-    runs = tuple((node, incarnation) for node, incarnation in witnesses)
-    return Will((watcher[0], watcher[1]), (target[0], target[1]), hint, known, since, (run[0], run[1]), runs)
+    runs = tuple((node, incarnation) for node, incarnation in backups)
+    return WatchRecord((watcher[0], watcher[1]), (target[0], target[1]), hint, known, since, (run[0], run[1]), runs)
 
 
 class WatchHandover:
@@ -95,11 +95,11 @@ class WatchHandover:
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
         self._system = system
-        self._made: dict[WatchId, Will] = {}
-        self._kept: dict[WatchId, Will] = {}
+        self._made: dict[WatchId, WatchRecord] = {}
+        self._kept: dict[WatchId, WatchRecord] = {}
         self._handing: set[WatchId] = set()
-        system.verbs["witness"] = self._on_witness
-        system.verbs["unwitness"] = self._on_unwitness
+        system.verbs["witness"] = self._on_store
+        system.verbs["unwitness"] = self._on_delete
 
     # ---- the node of the watcher -----------------------------------------------------------------
 
@@ -108,75 +108,75 @@ class WatchHandover:
         me = self._registry.me
         if me is None:
             return  # between two incarnations of this node
-        made = self._with_witnesses(Will(watcher, target, hint, host, since, me))
+        made = self._with_backups(WatchRecord(watcher, target, hint, host, since, me))
         if self._made.get(made.id) != made:
             self._replace(made)
-            await asyncio.gather(*(self._tell(witness, [made]) for witness in made.witnesses))
+            await asyncio.gather(*(self._send(backup, [made]) for backup in made.backups))
 
-    def _with_witnesses(self, will: Will) -> Will:
+    def _with_backups(self, record: WatchRecord) -> WatchRecord:
         if self._system.peers.is_limited(self._host.node_id):
-            return will
-        partition = partition_of(key_hash(*will.watcher))
+            return record
+        partition = partition_of(key_hash(*record.watcher))
         members = self._host.kinds.members
-        keepers = (members.get(node) for node in self._registry.keepers(partition))
-        others = [member.identity for member in keepers if member is not None and member.identity != will.run]
-        return replace(will, witnesses=tuple(others[:WITNESSES]))
+        holders = (members.get(node) for node in self._registry.holders(partition))
+        others = [member.identity for member in holders if member is not None and member.identity != record.run]
+        return replace(record, backups=tuple(others[:BACKUPS]))
 
-    def _replace(self, will: Will) -> None:
-        old = self._made.get(will.id)
-        self._made[will.id] = will
-        self._dismiss(will, () if old is None else set(old.witnesses) - set(will.witnesses))
+    def _replace(self, record: WatchRecord) -> None:
+        old = self._made.get(record.id)
+        self._made[record.id] = record
+        self._delete_from(record, () if old is None else set(old.backups) - set(record.backups))
 
     def withdraw(self, watcher: Target, target: Target) -> None:
         """Delete the record of a watch that has ended or moved to another node."""
-        will = self._made.pop((watcher, target), None)
-        if will is not None:
-            self._dismiss(will, will.witnesses)
+        record = self._made.pop((watcher, target), None)
+        if record is not None:
+            self._delete_from(record, record.backups)
 
-    def _dismiss(self, will: Will, witnesses: Iterable[Identity]) -> None:
-        for node, _ in witnesses:
+    def _delete_from(self, record: WatchRecord, backups: Iterable[Identity]) -> None:
+        for node, _ in backups:
             if node in self._host.kinds.members:
-                self._system.post(node, "unwitness", *will.id, [*will.run])
+                self._system.post(node, "unwitness", *record.id, [*record.run])
 
-    async def _tell(self, witness: Identity, wills: list[Will]) -> None:
+    async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
         """Send records to a backup, and retry while it is a member and the records are current."""
-        while wills:
-            member = self._host.kinds.members.get(witness[0])
-            if member is None or member.identity != witness:
+        while records:
+            member = self._host.kinds.members.get(backup[0])
+            if member is None or member.identity != backup:
                 return  # `view_changed` chooses a replacement
             try:
-                await self._system.call(witness[0], "witness", [will.to_wire() for will in wills[:BATCH]])
+                await self._system.call(backup[0], "witness", [record.to_wire() for record in records[:BATCH]])
             except CallError as error:
-                self._host.log.debug("a node did not answer", peer=witness[0], verb="witness", error=str(error))
-                await self._host.wait_for_view(AGAIN)
+                self._host.log.debug("a node did not answer", peer=backup[0], verb="witness", error=str(error))
+                await self._host.wait_for_view(RETRY_DELAY)
             else:
-                wills = wills[BATCH:]
-            wills = [will for will in wills if self._made.get(will.id) == will]
+                records = records[BATCH:]
+            records = [record for record in records if self._made.get(record.id) == record]
 
-    # ---- a witness -----------------------------------------------------------------------------------
+    # ---- a backup node ---------------------------------------------------------------------------
 
-    async def _on_witness(self, wills: list[list[Any]]) -> None:
-        for parts in wills:
-            will = will_from_wire(parts)
-            self._kept[will.id] = will
+    async def _on_store(self, records: list[list[Any]]) -> None:
+        for parts in records:
+            record = record_from_wire(parts)
+            self._kept[record.id] = record
 
-    async def _on_unwitness(self, watcher: list[Any], target: list[Any], run: list[Any]) -> None:
+    async def _on_delete(self, watcher: list[Any], target: list[Any], run: list[Any]) -> None:
         watch_id = (watcher[0], watcher[1]), (target[0], target[1])
-        will = self._kept.get(watch_id)
-        if will is not None and will.run == (run[0], run[1]):
+        record = self._kept.get(watch_id)
+        if record is not None and record.run == (run[0], run[1]):
             del self._kept[watch_id]
 
-    async def _hand_on(self, will: Will, runs: set[Identity]) -> None:
+    async def _hand_on(self, record: WatchRecord, runs: set[Identity]) -> None:
         """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
         kinds = self._host.kinds
-        parts = *will.id, will.hint, None if will.host is None else [*will.host], will.since, None
+        parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since, None
         me = self._registry.me
-        first = [witness for witness in will.witnesses if witness in runs]
-        pause = first.index(me) * AGAIN if me in first else 0.0
+        first = [backup for backup in record.backups if backup in runs]
+        pause = first.index(me) * RETRY_DELAY if me in first else 0.0
         try:
             await asyncio.sleep(pause)
-            while self._kept.get(will.id) == will:
-                owner = kinds.owner_or_none(kinds.named(will.watcher[0]), will.watcher[1])
+            while self._kept.get(record.id) == record:
+                owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
                 try:
                     if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
                         owner = self._host.node_id
@@ -184,14 +184,14 @@ class WatchHandover:
                         break
                 except CallError as error:
                     self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
-                await self._host.wait_for_view(AGAIN)
-            if self._kept.get(will.id) == will:
-                del self._kept[will.id]
-                self._dismiss(will, [witness for witness in will.witnesses if witness != me])
+                await self._host.wait_for_view(RETRY_DELAY)
+            if self._kept.get(record.id) == record:
+                del self._kept[record.id]
+                self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
-            self._handing.discard(will.id)
+            self._handing.discard(record.id)
 
-    # ---- views -----------------------------------------------------------------------------------------
+    # ---- views -----------------------------------------------------------------------------------
 
     def fenced(self) -> None:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
@@ -201,16 +201,16 @@ class WatchHandover:
     def view_changed(self, view: View) -> None:
         """Update the backups of this node's records, and hand over the watches of lost nodes."""
         runs = {member.identity for member in view.members}
-        news: dict[Identity, list[Will]] = {}
-        for will in list(self._made.values()):
-            now = self._with_witnesses(will)
-            if now.witnesses != will.witnesses:
+        updates: dict[Identity, list[WatchRecord]] = {}
+        for record in list(self._made.values()):
+            now = self._with_backups(record)
+            if now.backups != record.backups:
                 self._replace(now)
-                for witness in now.witnesses:
-                    news.setdefault(witness, []).append(now)
-        for witness, wills in news.items():
-            self._host.background(self._tell(witness, wills))
-        for will in self._kept.values():
-            if will.run not in runs and will.id not in self._handing:
-                self._handing.add(will.id)
-                self._host.background(self._hand_on(will, runs))
+                for backup in now.backups:
+                    updates.setdefault(backup, []).append(now)
+        for backup, records in updates.items():
+            self._host.background(self._send(backup, records))
+        for record in self._kept.values():
+            if record.run not in runs and record.id not in self._handing:
+                self._handing.add(record.id)
+                self._host.background(self._hand_on(record, runs))

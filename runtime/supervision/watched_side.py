@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 Target = tuple[str, Any]
 
-ANSWERS_WITHIN = 2.0
+POLL_TIMEOUT = 2.0
 """Seconds until a limited node answers a poll with "not ended yet". Each new poll costs a message."""
 
 
@@ -35,7 +35,7 @@ class WatchedSide:
         self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
-        self._untold: dict[tuple[str, int], asyncio.Future[str]] = {}
+        self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
         """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
         system.verbs["watch"] = self._on_watch
         system.verbs["unwatch"] = self._on_unwatch
@@ -43,6 +43,7 @@ class WatchedSide:
 
     async def _on_watch(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> str | None:
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
+            # The actor may be moving: wait until its leader knows the new host.
             await self._lifecycle.spawner.reported(name, key)
             if key not in self._host.kinds.named(name).cells:
                 return "ended"
@@ -52,15 +53,15 @@ class WatchedSide:
 
     async def _on_unwatch(self, name: str, key: Any, node: str, number: int) -> None:
         self._forget((name, key), (node, number))
-        self._untold.pop((node, number), None)
+        self._polled_ends.pop((node, number), None)
 
     async def _on_end_of(self, node: str, number: int) -> str | None:
-        """Return why a watched actor ended; None if it is still alive after `ANSWERS_WITHIN` seconds."""
-        end = self._untold.setdefault((node, number), self._host.loop.create_future())
-        await asyncio.wait([end], timeout=ANSWERS_WITHIN)
+        """Return why a watched actor ended; None if it is still alive after `POLL_TIMEOUT` seconds."""
+        end = self._polled_ends.setdefault((node, number), self._host.loop.create_future())
+        await asyncio.wait([end], timeout=POLL_TIMEOUT)
         if not end.done():
             return None
-        self._untold.pop((node, number), None)
+        self._polled_ends.pop((node, number), None)
         return end.result()
 
     def _forget(self, target: Target, watch: tuple[str, int]) -> None:
@@ -75,7 +76,7 @@ class WatchedSide:
         for node, number in sorted(self._watchers.pop((name, key), {})):
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
                 self._system.post(node, "ended", number, reason)
-            elif not (end := self._untold.setdefault((node, number), self._host.loop.create_future())).done():
+            elif not (end := self._polled_ends.setdefault((node, number), self._host.loop.create_future())).done():
                 end.set_result(reason)
 
     def moved(self, name: str, key: Any) -> None:
@@ -92,7 +93,7 @@ class WatchedSide:
     def fenced(self) -> None:
         """Drop all watches because this node's incarnation has ended. The watchers register elsewhere."""
         self._watchers.clear()
-        self._untold.clear()
+        self._polled_ends.clear()
 
     def view_changed(self, view: View) -> None:
         """Drop the watches held by nodes that are no longer in the view."""
@@ -101,4 +102,4 @@ class WatchedSide:
             for watch, run in list(watchers.items()):
                 if watch[0] not in ids or (run is not None and run not in runs):
                     self._forget(target, watch)
-        self._untold = {watch: end for watch, end in self._untold.items() if watch[0] in ids}
+        self._polled_ends = {watch: end for watch, end in self._polled_ends.items() if watch[0] in ids}

@@ -39,16 +39,16 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
-AGAIN = 0.5
+RETRY_DELAY = 0.5
 """Seconds until an unanswered request is retried."""
 
-SOON = 0.02
+STALE_DELAY = 0.02
 """The base delay, in seconds, after the leader has returned a stale location. It doubles with each retry."""
 
-DOUBTS = 8
+STALE_MAX = 8
 """The number of stale locations after which the target counts as ended."""
 
-TOLD_MAX = 10_000
+NOTIFIED_MAX = 10_000
 """The number of delivered notices that are remembered, to ignore duplicate handovers of their watches."""
 
 Target = tuple[str, Any]
@@ -84,7 +84,7 @@ class Watch:
         return self.ref._type_name, self.ref._key
 
     @property
-    def is_of_keyed(self) -> bool:
+    def has_keyed_watcher(self) -> bool:
         """Whether the watcher is a keyed actor."""
         return self.watcher is not None and not is_spawned(self.watcher[1])
 
@@ -101,7 +101,7 @@ class WatcherSide:
         self._numbers = itertools.count(1)
         self._watches: dict[int, Watch] = {}
         self._by_watcher: dict[Target, dict[Target, int]] = {}
-        self._told: dict[tuple[Target, Target], int] = {}
+        self._notified: dict[tuple[Target, Target], int] = {}
         """The view number of the last notice, by keyed watcher and target."""
         self._handing: set[asyncio.Task[Any]] = set()
         system.verbs["ended"] = self._on_ended
@@ -127,7 +127,6 @@ class WatcherSide:
 
     def resume(self, cell: Cell) -> None:
         """Restore the watches of a spawned actor that restarts on this node."""
-        assert cell.spawn_state is not None, "a keyed actor takes no notes"
         for (name, key), hint in (require_spawn_state(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
             number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key)))
@@ -153,7 +152,7 @@ class WatcherSide:
             self._drop(number)
             raise
 
-    # ---- the node that is to tell ------------------------------------------------------------------
+    # ---- registering with the target's node ------------------------------------------------------
 
     async def _register(self, number: int, watch: Watch) -> None:
         """Register a watch with the target's node, or fire it if the target has ended.
@@ -162,7 +161,7 @@ class WatcherSide:
             CallError: If no member hosts a keyed target, or its owner does not reply.
         """
         name, key, hint = *watch.target, watch.ref._node
-        last, doubts = "", 0
+        last, stale = "", 0
         while number in self._watches and watch.reason is None:
             try:
                 where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
@@ -172,47 +171,47 @@ class WatcherSide:
             except CallError:
                 if hint is None:
                     raise
-                await self._host.wait_for_view(AGAIN)  # the row's leader does not reply, and may be lost too
+                await self._host.wait_for_view(RETRY_DELAY)  # the row's leader does not reply, and may be lost too
                 continue
             if where == last:
-                doubts += 1
-                if doubts > DOUBTS:
+                stale += 1
+                if stale > STALE_MAX:
                     self._fire(number, "ended")
                     return
-                await self._host.wait_for_view(SOON * 2**doubts)
+                await self._host.wait_for_view(STALE_DELAY * 2**stale)
             member = self._host.kinds.members.get(where)
             watch.host = host = None if member is None else member.identity
             me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
             try:
                 reason = await self._system.call(where, "watch", name, key, self._host.node_id, number, run)
-                await self._make_will(number, watch)
+                await self._back_up(number, watch)
             except CallError:
                 if hint is None:
                     raise
-                await self._host.wait_for_view(AGAIN)
+                await self._host.wait_for_view(RETRY_DELAY)
                 continue
             member = self._host.kinds.members.get(where)
             if reason is None and member is not None and member.identity == host:
                 if where != self._host.node_id and self._system.peers.is_limited(where):
-                    self._host.background(self._listen(number, watch, member.identity))
+                    self._host.background(self._poll(number, watch, member.identity))
                 return
             last = where
 
-    async def _listen(self, number: int, watch: Watch, host: Identity) -> None:
+    async def _poll(self, number: int, watch: Watch, host: Identity) -> None:
         """Poll a limited node for the end of a target, as long as the target is on that node."""
         while self._watches.get(number) is watch and watch.host == host and watch.reason is None:
             try:
                 reason = await self._system.call(host[0], "end_of", self._host.node_id, number)
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=host[0], verb="end_of", error=str(error))
-                await self._host.wait_for_view(AGAIN)
+                await self._host.wait_for_view(RETRY_DELAY)
                 continue
             if reason is not None and watch.host == host:
                 self._fire(number, reason)
 
-    async def _make_will(self, number: int, watch: Watch) -> None:
-        if watch.is_of_keyed and watch.watcher is not None and number in self._watches:
+    async def _back_up(self, number: int, watch: Watch) -> None:
+        if watch.has_keyed_watcher and watch.watcher is not None and number in self._watches:
             await self._lifecycle.handover.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
 
     def _seek(self, watch: Watch, number: int) -> asyncio.Task[None]:
@@ -228,7 +227,7 @@ class WatcherSide:
                 try:
                     await self._register(number, watch)
                 except CallError:
-                    await self._host.wait_for_view(AGAIN)
+                    await self._host.wait_for_view(RETRY_DELAY)
                     continue
                 return
         finally:
@@ -251,7 +250,7 @@ class WatcherSide:
             self._lifecycle.handover.withdraw(watch.watcher, watch.target)
         return watch
 
-    # ---- the notice ----------------------------------------------------------------------------------
+    # ---- the notice ------------------------------------------------------------------------------
 
     async def _on_ended(self, number: int, reason: str) -> None:
         self._fire(number, reason)
@@ -265,11 +264,11 @@ class WatcherSide:
             self._drop(number)
             watch.notice(reason)
         elif not watch.is_handed:
-            self._tell(number, watch, reason)
+            self._notify(number, watch, reason)
 
-    def _tell(self, number: int, watch: Watch, reason: str) -> None:
+    def _notify(self, number: int, watch: Watch, reason: str) -> None:
         """Put the notice into the watcher's mailbox, activating a keyed watcher if necessary."""
-        assert watch.watcher is not None, "code is called at once"
+        assert watch.watcher is not None, "only actors get notices by mailbox"
         kinds = self._host.kinds
         kind, key = kinds.named(watch.watcher[0]), watch.watcher[1]
         cell = kind.cells.get(key)
@@ -288,24 +287,24 @@ class WatcherSide:
 
     def _finish(self, cell: Cell, watch: Watch) -> None:
         """Record that a notice is being delivered, so it is not delivered again."""
-        if cell.spawn_state is not None:
-            if (watching := require_spawn_state(cell).watching) is not None:
-                watching.pop(watch.target, None)
-                self._lifecycle.notes.note(require_spawn_state(cell))
+        if (spawn_state := spawn_state_of(cell)) is not None:
+            if spawn_state.watching is not None:
+                spawn_state.watching.pop(watch.target, None)
+                self._lifecycle.notes.note(spawn_state)
             return
-        assert watch.watcher is not None, "code is called at once"
+        assert watch.watcher is not None, "only actors get notices by mailbox"
         told = watch.watcher, watch.target
-        self._told.pop(told, None)  # reinsert, so the oldest entry is first
-        self._told[told] = self._view_number
-        if len(self._told) > TOLD_MAX:
-            del self._told[next(iter(self._told))]
+        self._notified.pop(told, None)  # reinsert, so the oldest entry is first
+        self._notified[told] = self._view_number
+        if len(self._notified) > NOTIFIED_MAX:
+            del self._notified[next(iter(self._notified))]
 
     @staticmethod
     def is_notice(envelope: Envelope) -> bool:
         """Return whether a message is a call of `on_terminated`, which moves with its watch."""
         return envelope[0].name == "on_terminated"
 
-    # ---- watchers that go --------------------------------------------------------------------------
+    # ---- watchers that end or move ---------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
         """Drop the watches of a removed activation. A keyed watcher that goes idle or moves keeps its watches."""
@@ -323,14 +322,14 @@ class WatcherSide:
             watch.host = None
             if watch.watcher is not None:
                 self._drop(number)
-        self._told.clear()
+        self._notified.clear()
 
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
         runs = {member.identity for member in view.members}
         kinds = self._host.kinds
         for number, watch in list(self._watches.items()):
-            if watch.is_of_keyed and not watch.is_handed and not self._is_owned(watch):
+            if watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
                 self._hand_over(number, watch)
             if watch.seeking is not None or watch.reason is not None:
                 continue  # a lookup or a notice is already in progress
@@ -345,7 +344,7 @@ class WatcherSide:
                 self._seek(watch, number)
 
     def _is_owned(self, watch: Watch) -> bool:
-        assert watch.watcher is not None, "code stays where it is"
+        assert watch.watcher is not None, "only the watches of actors move"
         return self._owner(watch.watcher) == self._host.node_id
 
     def _owner(self, watcher: Target) -> str | None:
@@ -357,7 +356,7 @@ class WatcherSide:
         Raises:
             CallError: If the member has not presented its certificate yet and does not reply.
         """
-        return await self._registry.is_full(node)
+        return await self._registry.hosts.is_unrestricted(node)
 
     def _hand_over(self, number: int, watch: Watch) -> None:
         watch.is_handed = True
@@ -367,7 +366,7 @@ class WatcherSide:
 
     async def _hand(self, number: int, watch: Watch) -> None:
         """Hand a watch to the watcher's owner, and retry until it is accepted or the watcher is local again."""
-        assert watch.watcher is not None, "code stays where it is"
+        assert watch.watcher is not None, "only the watches of actors move"
         host = None if watch.host is None else [*watch.host]
         parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
         while number in self._watches and not self._is_owned(watch):
@@ -385,10 +384,10 @@ class WatcherSide:
                     self._handing.discard(me)  # do not delay leaving: the backups have the watch
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
-            await self._host.wait_for_view(AGAIN)
+            await self._host.wait_for_view(RETRY_DELAY)
         watch.is_handed = False
         if number in self._watches and watch.reason is not None:
-            self._tell(number, watch, watch.reason)
+            self._notify(number, watch, watch.reason)
 
     async def _on_rewatch(
         self,
@@ -409,18 +408,18 @@ class WatcherSide:
             since: The number of the view in which the watch began.
             reason: The reason why the target ended, if it has.
         """
-        who, whom = (watcher[0], watcher[1]), (target[0], target[1])
-        if since <= self._told.get((who, whom), -1):
+        watcher_id, target_id = (watcher[0], watcher[1]), (target[0], target[1])
+        if since <= self._notified.get((watcher_id, target_id), -1):
             return True
-        number = self._by_watcher.get(who, {}).get(whom)
+        number = self._by_watcher.get(watcher_id, {}).get(target_id)
         if number is None:
-            ref = self._host.kinds.ref_by_name(*whom, hint)
-            number = self._add(Watch(ref, watcher=who, since=since))
+            ref = self._host.kinds.ref_by_name(*target_id, hint)
+            number = self._add(Watch(ref, watcher=watcher_id, since=since))
         watch = self._watches[number]
         if reason is None and host is not None and self._is_lost(watch, (host[0], host[1])):
             reason = "lost"
         if reason is not None:
-            await self._make_will(number, watch)
+            await self._back_up(number, watch)
             self._fire(number, reason)
         elif watch.host is None and watch.reason is None:
             await asyncio.shield(self._seek(watch, number))
@@ -439,4 +438,4 @@ class WatcherSide:
         """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
         end = monotonic() + seconds
         while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
-            await asyncio.wait(list(self._handing), timeout=min(left, AGAIN))
+            await asyncio.wait(list(self._handing), timeout=min(left, RETRY_DELAY))

@@ -11,13 +11,13 @@ from typing import Any
 
 from ringcast import Actor, Labels, LeastLoaded, Near, Node, NodeConfig, Seeds, Unreachable, props
 from ringcast.discovery.member import Member, View
-from ringcast.runtime.registry.replicas import IsKept, Replicas
+from ringcast.runtime.registry.replicas import Committed, Replicas
 from ringcast.security.credential import issue
 from ringcast.security.identity import NODE
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
-from tests.unit.runtime.keepers import World, a_row
 from tests.unit.runtime.places import eventually, gates, new_cluster, raised
+from tests.unit.runtime.registry_model import World, a_row
 
 SECRET = Secret((new_key(1_700_000_000),))
 COUNT = 8
@@ -81,10 +81,10 @@ async def test_members_spawn_beside_a_limited_node_that_was_there_first(tmp_path
             assert await own.say() == 5
             refused = await raised(edge.spawn(props(Job, 1), name="more"))
             assert "the credential of node edge is limited" in str(refused)
-            assert not any(copy.rows for copy in edge._parts.registry._leader.copies.copies.values())
+            assert not any(replica.rows for replica in edge._parts.registry._leader.replicas.partitions.values())
             began = time.monotonic()
         assert time.monotonic() - began < 3, "a member that leaves waits for no limited node"
-        assert await spawned(edge, "b") == [*range(COUNT)], "alone, it goes by its own word"
+        assert await spawned(edge, "b") == [*range(COUNT)], "alone, the node leads its own rows"
 
 
 async def found(node: Node, owner: Node) -> Guest:
@@ -146,37 +146,37 @@ async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
         a_node(cluster, member, one, secret=edges[1]),
     ):
         assert await spawned(member, "a") == [*range(COUNT)]
-        register = member._parts.registry
-        assert {register.keepers(partition) for partition in range(1024)} == {(member.id,)}
-        await eventually(lambda: not register._words)
+        registry = member._parts.registry
+        assert {registry.holders(partition) for partition in range(1024)} == {(member.id,)}
+        await eventually(lambda: not registry._outbox)
 
 
 def test_a_keeper_that_turns_out_to_be_limited_is_not_waited_for() -> None:
     """If no member is known to have the secret, certificates decide, and writes stop waiting for a limited node."""
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
-    copies = Replicas("a")
-    copies.install(world.view, 0.0)
-    assert copies.lead(row.partition) == []
-    copies.excuse("b")
-    assert copies.is_settled(row.partition)
-    assert copies.write(row) == [IsKept(row.id, row.version)]
-    assert copies.excuse("b") == []
+    replicas = Replicas("a")
+    replicas.install(world.view, 0.0)
+    assert replicas.lead(row.partition) == []
+    replicas.exclude("b")
+    assert replicas.is_settled(row.partition)
+    assert replicas.write(row) == [Committed(row.id, row.version)]
+    assert replicas.exclude("b") == []
 
 
 def test_what_only_a_limited_keeper_lacks_is_kept() -> None:
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
-    copies = world.keepers["a"].copies
+    replicas = world.members["a"].replicas
     world.calm()
-    copies.lead(row.partition)
-    assert copies.write(row) == []
-    assert IsKept(row.id, row.version) in copies.excuse("b")
+    replicas.lead(row.partition)
+    assert replicas.write(row) == []
+    assert Committed(row.id, row.version) in replicas.exclude("b")
 
 
 def test_a_credentials_name_tells_that_it_is_one() -> None:
     members = tuple(Member(node, "", hosts=frozenset({"t:A"})) for node in ("0123456789ab", "edge.0123456789ab"))
     assert [member.has_secret for member in members] == [True, False]
-    copies = Replicas("0123456789ab")
-    copies.install(View("l", 1, members), 0.0)
-    assert all(copies.keepers(partition) == ("0123456789ab",) for partition in range(1024))
+    replicas = Replicas("0123456789ab")
+    replicas.install(View("l", 1, members), 0.0)
+    assert all(replicas.holders(partition) == ("0123456789ab",) for partition in range(1024))

@@ -34,9 +34,9 @@ def _started() -> None:
     STARTED.clear()
 
 
-def keepers(c: Cluster) -> list[ClusterNode]:
+def holders(c: Cluster) -> list[ClusterNode]:
     """Return the nodes that replicate the worker's row, leader first."""
-    ids = c.node(0).node._parts.registry.keepers(partition_of_path("/worker"))
+    ids = c.node(0).node._parts.registry.holders(partition_of_path("/worker"))
     return [next(node for node in c.running if node.id == node_id) for node_id in ids]
 
 
@@ -69,15 +69,20 @@ async def test_a_spawn_ends_in_time_though_a_keeper_is_blocked() -> None:
 
 
 @pytest.mark.parametrize(
-    ("position", "part"), [(0, "decides about it"), (1, "keeps a copy of its row"), (2, "keeps a copy of its row")]
+    ("position", "part"),
+    [
+        (0, "leads its registry row"),
+        (1, "holds a replica of its registry row"),
+        (2, "holds a replica of its registry row"),
+    ],
 )
 @simulated
 async def test_the_keeper_that_is_blocked_is_named_and_who_tries_again_starts_nothing_twice(
     position: int, part: str
 ) -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=3.0)) as c:
-        blocked = keepers(c)[position]
-        caller = next(node for node in c.running if node not in keepers(c))
+        blocked = holders(c)[position]
+        caller = next(node for node in c.running if node not in holders(c))
         host = near(c, caller)
         await c.block(blocked, 8.0)
         for _ in range(2):
@@ -93,7 +98,7 @@ async def test_the_keeper_that_is_blocked_is_named_and_who_tries_again_starts_no
 @simulated
 async def test_the_node_that_should_start_it_is_named() -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=3.0)) as c:
-        blocked, caller = (node for node in c.running if node not in keepers(c))
+        blocked, caller = (node for node in c.running if node not in holders(c))
         host = near(c, blocked)
         await c.block(blocked, 8.0)
         with pytest.raises(CallTimeout, match=rf"node {blocked.id} is to start it, and does not answer"):
@@ -108,8 +113,8 @@ async def test_the_node_that_should_start_it_is_named() -> None:
 @simulated
 async def test_a_spawn_goes_on_when_a_blocked_keeper_is_lost(position: int) -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=10.0)) as c:
-        blocked = keepers(c)[position]
-        caller = next(node for node in c.running if node not in keepers(c))
+        blocked = holders(c)[position]
+        caller = next(node for node in c.running if node not in holders(c))
         host = near(c, caller)
         await c.block(blocked, 8.0)
         spawning = asyncio.ensure_future(caller.spawn(props(Worker), name="worker", on=host))

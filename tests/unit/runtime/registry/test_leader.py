@@ -10,22 +10,22 @@ import pytest
 from ringcast.actors.spawned import SPAWNED, is_spawned
 from ringcast.actors.supervision import PERMANENT, TEMPORARY, TRANSIENT, Restart
 from ringcast.discovery.member import Identity, View
-from ringcast.runtime.registry.leader import (
+from ringcast.runtime.registry.decisions import (
     LEAVES,
     Answer,
     Begin,
     Claimed,
     Gone,
-    Leader,
     Located,
     Moved,
     Noted,
     Unplaced,
 )
-from ringcast.runtime.registry.messages import Fetch, Kept, Put, Word
-from ringcast.runtime.registry.replicas import BATCH, COPIES, REPEAT, Copy, Replicas, Send
+from ringcast.runtime.registry.leader import Leader
+from ringcast.runtime.registry.messages import Fetch, Message, Put, PutAck
+from ringcast.runtime.registry.replicas import BATCH, REPEAT, REPLICAS, Replica, Replicas, Send
 from ringcast.runtime.registry.rows import Notes, Row, row_from_wire
-from tests.unit.runtime.keepers import World, a_row, view
+from tests.unit.runtime.registry_model import World, a_row, view
 
 FIVE = ("a", "b", "c", "d", "e")
 A = a_row("/a")
@@ -38,7 +38,7 @@ def test_a_claim_is_answered_when_all_copies_are_there_and_the_actor_is() -> Non
     assert reply.is_new
     assert reply.row.host is not None
     assert world.begun == [(reply.row.host[0], A.id)]
-    assert len(world.copies_of(A.id)) == COPIES
+    assert len(world.holders_of(A.id)) == REPLICAS
     assert world.where(A.id) == Located(reply.row.host)
 
 
@@ -62,7 +62,7 @@ def test_an_ended_row_is_forgotten_by_all_and_its_name_is_free() -> None:
     token = world.ask(A.id, "ended", A.id, ("nobody", 1), "stopped")
     assert world.answers[token] == Gone(None), "a report of another host changes nothing"
     assert world.end(A.id) == Gone("stopped")
-    assert world.copies_of(A.id) == []
+    assert world.holders_of(A.id) == []
     assert world.where(A.id) == Gone(None)
     assert isinstance(world.claim(A), Claimed)
 
@@ -92,8 +92,8 @@ def test_what_is_lost_with_its_host_is_started_elsewhere(restart: Restart) -> No
     assert host is not None
     world.lose(host)
     assert world.host_of(A.id) not in (None, host)
-    assert len(world.copies_of(A.id)) == COPIES
-    assert sum(keeper.restarts for keeper in world.keepers.values()) == 1
+    assert len(world.holders_of(A.id)) == REPLICAS
+    assert sum(core.restarts for core in world.members.values()) == 1
 
 
 def test_a_temporary_actor_is_lost_with_its_host() -> None:
@@ -111,7 +111,7 @@ def test_two_of_three_keepers_may_be_lost_at_once() -> None:
         world.claim(row)
     world.lose("a", "b")
     assert all(world.host_of(row.id) in ("c", "d", "e") for row in rows)
-    assert all(world.copies_of(row.id) == ["c", "d", "e"] for row in rows)
+    assert all(world.holders_of(row.id) == ["c", "d", "e"] for row in rows)
 
 
 def test_a_joiner_takes_its_share_of_the_rows_and_others_forget_them() -> None:
@@ -122,10 +122,10 @@ def test_a_joiner_takes_its_share_of_the_rows_and_others_forget_them() -> None:
     hosts = {row.id: world.host_of(row.id) for row in rows}
     world.install(view(2, "a", "b", "c", "d", "e"))
     world.settle()
-    assert any("e" in world.copies_of(row.id) for row in rows)
-    assert all(len(world.copies_of(row.id)) == COPIES for row in rows)
+    assert any("e" in world.holders_of(row.id) for row in rows)
+    assert all(len(world.holders_of(row.id)) == REPLICAS for row in rows)
     assert {row.id: world.host_of(row.id) for row in rows} == hosts, "nothing moves because of a join"
-    assert all(keeper.copies.is_clear for keeper in world.keepers.values())
+    assert all(core.replicas.is_clear for core in world.members.values())
 
 
 def test_what_a_new_leader_asks_for_is_asked_for_again() -> None:
@@ -134,16 +134,16 @@ def test_what_a_new_leader_asks_for_is_asked_for_again() -> None:
     for row in rows:
         world.claim(row)
     world.install(view(2, *FIVE))
-    lost: list[Word] = []
+    lost: list[Message] = []
     for _ in range(10):
-        for node in sorted(world.keepers):
-            world.do(node, world.keepers[node].flush())
-        lost += [word for _, _, word in world.wires if isinstance(word, Fetch)]
+        for node in sorted(world.members):
+            world.do(node, world.members[node].flush())
+        lost += [message for _, _, message in world.wires if isinstance(message, Fetch)]
         world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
         world.deliver()
     assert lost
     world.settle()
-    assert all(len(world.copies_of(row.id)) == COPIES for row in rows)
+    assert all(len(world.holders_of(row.id)) == REPLICAS for row in rows)
     assert all(isinstance(world.where(row.id), Located) for row in rows)
 
 
@@ -160,8 +160,8 @@ def test_a_node_that_leaves_gives_its_actors_and_its_rows_away() -> None:
     assert new not in (None, host)
     assert world.answers[released] == world.answers[again] == Located((str(new), 1))
     assert world.answers[world.ask(A.id, "released", A.id, (host, 1))] == Located((str(new), 1))
-    assert world.keepers[host].copies.is_clear
-    assert host not in world.copies_of(A.id)
+    assert world.members[host].replicas.is_clear
+    assert host not in world.holders_of(A.id)
 
 
 def test_who_leaves_does_not_wait_for_what_fits_nowhere() -> None:
@@ -181,7 +181,7 @@ def test_what_fits_nowhere_waits_with_the_reason_and_starts_when_it_does() -> No
     reply = world.claim(A, is_held=True)
     assert isinstance(reply, Claimed)
     assert reply.row.host is None
-    leader = world.keepers[world.leader(A.id)]
+    leader = world.members[world.leader(A.id)]
     assert [(row.id, why) for row, why in leader.waiting()] == [(A.id, "no labels")]
     found = world.claim(a_row("/a", claim="other"))
     assert isinstance(found, Claimed)
@@ -198,7 +198,7 @@ def test_what_waits_for_a_host_can_be_ended() -> None:
     world.homeless.add(A.id)
     world.claim(A)
     assert world.where(A.id, or_end=True) == Gone("stopped")
-    assert world.copies_of(A.id) == []
+    assert world.holders_of(A.id) == []
 
 
 def test_what_runs_is_not_ended_by_a_question() -> None:
@@ -215,7 +215,7 @@ def test_what_cannot_run_is_refused_to_whoever_wants_it() -> None:
     world.unplaceable.clear()
     world.refused.add(A.id)
     assert world.claim(A) == Unplaced("not here")
-    assert world.copies_of(A.id) == []
+    assert world.holders_of(A.id) == []
 
 
 def test_what_its_new_host_refuses_is_placed_again() -> None:
@@ -248,7 +248,7 @@ def test_a_child_waits_for_its_supervisor_unless_that_has_ended() -> None:
     world.claim(a_row("/s"))
     world.claim(a_row("/s/x"))
     world.install(view(2, "b"))
-    assert world.host_of(("t:A", "/s")) is None, "the only copy is lost with its node"
+    assert world.host_of(("t:A", "/s")) is None, "the only replica is lost with its node"
     world = World(FIVE)
     world.claim(a_row("/s", TEMPORARY))
     world.claim(a_row("/s/x"))
@@ -263,7 +263,7 @@ def test_a_child_waits_as_long_as_its_supervisor_fits_nowhere() -> None:
     world.claim(a_row("/s/x"))
     world.homeless.add(("t:A", "/s"))
     world.lose(*{str(world.host_of(("t:A", "/s"))), str(world.host_of(("t:A", "/s/x")))})
-    leader = world.keepers[world.leader(("t:A", "/s"))]
+    leader = world.members[world.leader(("t:A", "/s"))]
     lost = {row.id[1]: why for row, why in leader.waiting()}
     assert lost["/s"] == "no labels"
     assert world.where(("t:A", "/s"), or_end=True) == Gone("stopped")
@@ -282,7 +282,7 @@ def test_children_without_a_name_go_with_the_activation_of_their_parent() -> Non
         below = str(world.host_of(("t:A", "/s/x/y")))
         world.lose(parent)
         assert world.host_of(("t:A", "/s")) is not None
-        assert ("t:A", "/s/z") in world.kin[("t:A", "/s")]
+        assert ("t:A", "/s/z") in world.children[("t:A", "/s")]
         if child != parent:
             assert world.stopped == [("t:A", "/s/x")]
         else:
@@ -294,16 +294,16 @@ def test_children_without_a_name_go_with_the_activation_of_their_parent() -> Non
 
 
 def test_children_stay_in_the_order_in_which_they_were_made() -> None:
-    copy = Copy()
+    replica = Replica()
     for row in (a_row("/s"), a_row("/s/x"), a_row("/s/y"), replace(a_row("/s/x"), version=(1, 1))):
-        copy.put(row)
-    assert list(copy.children["t:A", "/s"]) == [("t:A", "/s/x"), ("t:A", "/s/y")]
-    before = copy.digest
-    copy.put(a_row("/s/z"))
-    copy.put(replace(a_row("/s/z"), version=(1, 2), parent=("t:B", (SPAWNED, "/s"))))
-    assert list(copy.children["t:B", "/s"]) == [("t:A", "/s/z")]
-    copy.drop(("t:A", "/s/z"))
-    assert copy.digest == before
+        replica.put(row)
+    assert list(replica.children["t:A", "/s"]) == [("t:A", "/s/x"), ("t:A", "/s/y")]
+    before = replica.digest
+    replica.put(a_row("/s/z"))
+    replica.put(replace(a_row("/s/z"), version=(1, 2), parent=("t:B", (SPAWNED, "/s"))))
+    assert list(replica.children["t:B", "/s"]) == [("t:A", "/s/z")]
+    replica.drop(("t:A", "/s/z"))
+    assert replica.digest == before
 
 
 def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
@@ -317,13 +317,13 @@ def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
 
 
 def test_who_does_not_lead_says_so_and_early_questions_wait() -> None:
-    keeper = Leader("a")
-    assert keeper.where(1, A.id, 0.0) == [Answer(1, Moved())]
-    assert keeper.flush() == []
-    assert keeper.tick(0.0) == []
+    core = Leader("a")
+    assert core.where(1, A.id, 0.0) == [Answer(1, Moved())]
+    assert core.flush() == []
+    assert core.tick(0.0) == []
     world = World(("a", "b"))
     other = "a" if world.leader(A.id) == "b" else "b"
-    assert world.keepers[other].where(1, A.id, 0.0) == [Answer(1, Moved())]
+    assert world.members[other].where(1, A.id, 0.0) == [Answer(1, Moved())]
     tokens = [world.ask(A.id, "where", A.id), world.ask(A.id, "ended", A.id, ("a", 1), "x")]
     tokens += [world.ask(A.id, "released", A.id, ("a", 1)), world.ask(A.id, "claim", A)]
     assert not any(token in world.answers for token in tokens), "the other member was not heard yet"
@@ -336,14 +336,14 @@ def test_a_run_that_is_over_answers_nobody_and_forgets() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     world.claim(A)
-    leader = world.keepers[world.leader(A.id)]
+    leader = world.members[world.leader(A.id)]
     waiting = world.ask(A.id, "where", A.id)
     assert leader.clear() == [Answer(waiting, Moved())]
-    assert leader.copies.view is None
+    assert leader.replicas.view is None
     leader.install(view(3, *FIVE), 0.0)
     other = leader.install(View("m", 1, view(1, *FIVE).members), 0.0)
     assert other
-    assert leader.copies.copies == {}
+    assert leader.replicas.partitions == {}
 
 
 def test_who_gives_up_is_not_answered() -> None:
@@ -351,7 +351,7 @@ def test_who_gives_up_is_not_answered() -> None:
     world.homeless.add(A.id)
     world.claim(A)
     token = world.ask(A.id, "where", A.id)
-    world.keepers[world.leader(A.id)].give_up(token)
+    world.members[world.leader(A.id)].give_up(token)
     world.homeless.clear()
     world.settle()
     assert token not in world.answers
@@ -360,7 +360,7 @@ def test_who_gives_up_is_not_answered() -> None:
 def test_stale_words_about_orders_change_nothing() -> None:
     world = World(FIVE)
     world.claim(A)
-    leader = world.keepers[world.leader(A.id)]
+    leader = world.members[world.leader(A.id)]
     host: Identity = (str(world.host_of(A.id)), 1)
     assert leader.placed(A.id, host, "", 0.0) == []
     assert leader.unplaceable(("t:A", "/none"), "", 0.0) == []
@@ -407,61 +407,61 @@ def test_a_survivor_alone_takes_down_what_nobody_has_named() -> None:
             taken += 1
             world.lose("b")
             assert world.host_of(("t:A", "/s")) == "a"
-            assert world.keepers["a"].copies.row(("t:A", "/s/x")) is None
+            assert world.members["a"].replicas.row(("t:A", "/s/x")) is None
     assert taken
 
 
 def test_a_host_gets_one_batch_at_a_time() -> None:
-    keeper = Leader("a")
-    keeper.install(view(1, "a"), 0.0)
+    core = Leader("a")
+    core.install(view(1, "a"), 0.0)
     host: Identity = ("a", 1)
     for n in range(BATCH + 5):
-        keeper.claim(n, a_row(f"/{n}"), 0.0)
-        keeper.placed(("t:A", f"/{n}"), host, "", 0.0)
-    [first] = keeper.flush()
+        core.claim(n, a_row(f"/{n}"), 0.0)
+        core.placed(("t:A", f"/{n}"), host, "", 0.0)
+    [first] = core.flush()
     assert isinstance(first, Begin)
     assert len(first.rows) == BATCH
-    assert keeper.flush() == []
-    keeper.begun(host, dict.fromkeys(row.id for row in first.rows), 0.0)
-    [second] = keeper.flush()
+    assert core.flush() == []
+    core.begun(host, dict.fromkeys(row.id for row in first.rows), 0.0)
+    [second] = core.flush()
     assert isinstance(second, Begin)
     assert len(second.rows) == 5
-    keeper.where(9999, second.rows[0].id, 0.0)
-    keeper.ended(9998, second.rows[0].id, host, "stopped", 0.0)
-    keeper.unanswered(host)
-    [again] = keeper.flush()
+    core.where(9999, second.rows[0].id, 0.0)
+    core.ended(9998, second.rows[0].id, host, "stopped", 0.0)
+    core.unanswered(host)
+    [again] = core.flush()
     assert isinstance(again, Begin)
     assert len(again.rows) == 4
-    keeper.unanswered(host)
+    core.unanswered(host)
     for row in again.rows:
-        keeper.ended(1, row.id, host, "stopped", 0.0)
-    assert keeper.flush() == [], "what has ended is not started"
+        core.ended(1, row.id, host, "stopped", 0.0)
+    assert core.flush() == [], "what has ended is not started"
 
 
 def test_a_keeper_whose_copy_is_not_complete_takes_no_rows() -> None:
-    copies = Replicas("b")
-    copies.install(view(1, "a", "b"), 0.0)
-    row = next(row for row in (a_row(f"/{n}") for n in range(99)) if copies.keepers(row.partition)[0] == "a")
-    assert copies.receive(Put(1, 1, (row,)), "a", 0.0) == []
-    assert copies.row(row.id) is None
+    replicas = Replicas("b")
+    replicas.install(view(1, "a", "b"), 0.0)
+    row = next(row for row in (a_row(f"/{n}") for n in range(99)) if replicas.holders(row.partition)[0] == "a")
+    assert replicas.receive(Put(1, 1, (row,)), "a", 0.0) == []
+    assert replicas.row(row.id) is None
 
 
 def test_who_has_just_answered_is_told_nothing_again() -> None:
-    copies = Replicas("a")
-    copies.install(view(1, "a", "b"), 0.0)
-    assert [effect for effect in copies.tick(REPEAT) if isinstance(effect, Send)], "nothing was heard of it"
-    copies.receive(Kept(1, ()), "b", 1.5 * REPEAT)
-    assert copies.tick(2 * REPEAT) == []
-    assert copies.tick(3 * REPEAT) != []
+    replicas = Replicas("a")
+    replicas.install(view(1, "a", "b"), 0.0)
+    assert [effect for effect in replicas.tick(REPEAT) if isinstance(effect, Send)], "nothing was heard of it"
+    replicas.receive(PutAck(1, ()), "b", 1.5 * REPEAT)
+    assert replicas.tick(2 * REPEAT) == []
+    assert replicas.tick(3 * REPEAT) != []
 
 
 def test_what_is_due_and_has_ended_meanwhile_is_not_placed() -> None:
     world = World(("a",))
     world.homeless.add(A.id)
     world.claim(A)
-    keeper = world.keepers["a"]
-    keeper.where(1, A.id, 0.0, or_end=True)
-    assert keeper.tick(1e9) == []
+    core = world.members["a"]
+    core.where(1, A.id, 0.0, or_end=True)
+    assert core.tick(1e9) == []
 
 
 def test_keys_that_name_no_spawned_actor() -> None:
@@ -472,7 +472,7 @@ def test_what_has_ended_already_is_not_taken_down_again() -> None:
     world = World(FIVE)
     for row in (a_row("/s"), a_row("/s/x", is_named=False)):
         world.claim(row)
-    leader = world.keepers[world.leader(A.id)]
+    leader = world.members[world.leader(A.id)]
     host = str(world.host_of(("t:A", "/s/x")))
     del world.running[host][("t:A", "/s/x")]
     world.ask(("t:A", "/s/x"), "ended", ("t:A", "/s/x"), (host, 1), "stopped")
@@ -495,7 +495,7 @@ def test_what_an_actor_notes_goes_with_its_row() -> None:
     found = world.ask(A.id, "where", A.id), world.ask(A.id, "claim", A)
     assert isinstance(world.answers[found[0]], Located), "it runs, whatever is written"
     assert isinstance(world.answers[found[1]], Claimed)
-    assert token not in world.answers, "not before all copies have it"
+    assert token not in world.answers, "not before all replicas have it"
     world.settle()
     assert world.answers[token] == Noted()
     assert len(world.begun) == begun
@@ -504,7 +504,7 @@ def test_what_an_actor_notes_goes_with_its_row() -> None:
     assert world.running[there][A.id].notes == NOTES
     stale = world.ask(A.id, "noted", A.id, host, Notes())
     assert world.answers[stale] == Gone(None), "it runs elsewhere by now"
-    assert world.leader(A.id) in world.copies_of(A.id)
+    assert world.leader(A.id) in world.holders_of(A.id)
 
 
 def test_what_is_noted_on_the_way_is_answered_on_the_way() -> None:
@@ -512,8 +512,8 @@ def test_what_is_noted_on_the_way_is_answered_on_the_way() -> None:
     world.claim(A)
     world.refused.add(A.id)
     world.lose(str(world.host_of(A.id)))
-    leader = world.keepers[world.leader(A.id)]
-    row = leader.copies.row(A.id)
+    leader = world.members[world.leader(A.id)]
+    row = leader.replicas.row(A.id)
     assert row is not None
     assert row.host is not None
     token = world.ask(A.id, "noted", A.id, row.host, NOTES)
@@ -533,7 +533,7 @@ def test_what_a_new_leader_finds_half_noted_is_noted_again() -> None:
     host: Identity = (str(world.host_of(A.id)), 1)
     token = world.ask(A.id, "noted", A.id, host, NOTES)
     unasked = world.ask(("t:A", "/unknown"), "noted", ("t:A", "/unknown"), host, NOTES)
-    other = next(node for node in FIVE if node not in (host[0], *world.copies_of(A.id)))
+    other = next(node for node in FIVE if node not in (host[0], *world.holders_of(A.id)))
     world.install(view(2, *(node for node in FIVE if node != other)))
     world.settle()
     assert isinstance(world.answers[token], Moved)
@@ -564,7 +564,7 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
     world.homeless.add(A.id)
     token = world.ask(A.id, "claim", A)
     world.settle(3)
-    leader = world.keepers[world.leader(A.id)]
+    leader = world.members[world.leader(A.id)]
     other: Identity = ("b", 1)
     again = world.ask(A.id, "claim", A)
     world.homeless.clear()
@@ -578,27 +578,27 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
 
 def test_it_is_said_for_whom_a_row_waits() -> None:
     world = World(FIVE)
-    leader, *others = world.keepers["a"].copies.keepers(A.partition)
-    keeper = Leader(leader)
-    assert keeper.awaited(A.id)[0] == ()
-    keeper.install(world.view, 0.0)
-    keeper.claim(1, A, 0.0)
-    assert keeper.awaited(A.id) == (tuple(node for node in FIVE if node != leader), "keeps a copy of its row")
+    leader, *others = world.members["a"].replicas.holders(A.partition)
+    core = Leader(leader)
+    assert core.awaited(A.id)[0] == ()
+    core.install(world.view, 0.0)
+    core.claim(1, A, 0.0)
+    assert core.awaited(A.id) == (tuple(node for node in FIVE if node != leader), "holds a replica of its registry row")
     world.ask(A.id, "claim", A)
     seen: list[tuple[tuple[str, ...], str]] = []
     for _ in range(10):
         world.deliver()
-        seen.append(world.keepers[leader].awaited(A.id))
-    assert (tuple(sorted(others)), "keeps a copy of its row") in seen
-    assert seen[-1] == ((), "keeps a copy of its row")
+        seen.append(world.members[leader].awaited(A.id))
+    assert (tuple(sorted(others)), "holds a replica of its registry row") in seen
+    assert seen[-1] == ((), "holds a replica of its registry row")
     host = world.host_of(A.id)
     assert host is not None
     world.install(view(3, *FIVE))  # it may have missed one, and asks the host again
     for _ in range(10):
-        for node in sorted(world.keepers):
-            world.do(node, [effect for effect in world.keepers[node].flush() if not isinstance(effect, Begin)])
+        for node in sorted(world.members):
+            world.do(node, [effect for effect in world.members[node].flush() if not isinstance(effect, Begin)])
         world.deliver()
-    assert world.keepers[leader].awaited(A.id) == ((host,), "is to start it")
+    assert world.members[leader].awaited(A.id) == ((host,), "is to start it")
 
 
 def test_a_leader_that_fetches_a_row_waits_for_whom_it_asks() -> None:
@@ -613,5 +613,5 @@ def test_a_leader_that_fetches_a_row_waits_for_whom_it_asks() -> None:
     for _ in range(10):
         world.deliver()
         world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
-        seen |= {world.keepers["e"].awaited(row_id)[0] for row_id in led}
+        seen |= {world.members["e"].awaited(row_id)[0] for row_id in led}
     assert any(len(nodes) == 1 for nodes in seen)

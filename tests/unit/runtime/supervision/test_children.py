@@ -25,7 +25,7 @@ def family(strategy: Strategy, *children: str, restart: Restart = PERMANENT, is_
     return made
 
 
-# ---- whose an error is ---------------------------------------------------------------------------
+# ---- attributing errors ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_one_that_cannot_start_holds_up_its_siblings_only_if_they_restart_with_i
         assert one.failed("a", 0.0) == ([again, Start("b", 0.0, None, 0)] if others else [again])
 
 
-# ---- who is started again --------------------------------------------------------------------------
+# ---- restart policies --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ async def test_watcher_and_watched_are_lost_at_once_and_the_watched_goes_on(on: 
             await hunter.watch(quarry)
         await lose(c, c.node(2), c.node(on if on != 2 else other))
         assert await quarry.ping() == "pong"
-        await asyncio.sleep(2)  # else who looks for it only now finds that it has ended, and not why
+        await asyncio.sleep(2)  # a later lookup would find the end, but not its reason
         assert NOTICES == []
         await c.node(0).run(lambda node: node.stop(quarry))
         await notices(c, *["stopped"] * len(hunters))
@@ -166,17 +166,17 @@ async def test_what_two_hand_on_is_told_once() -> None:
         quarry = await spawned(c, c.node(1), TEMPORARY)
         hunter = owned(c, Hunter, c.node(2))[0]
         await hunter.watch(quarry)
-        wills = [will for node in c.running for will in node.node._parts.lifecycle.handover._kept.values()]
-        assert len(wills) == 2
-        assert wills[0] == wills[1]
+        records = [record for node in c.running for record in node.node._parts.lifecycle.handover._kept.values()]
+        assert len(records) == 2
+        assert records[0] == records[1]
         await lose(c, c.node(2), c.node(1))
         await notices(c, "lost")
         assert not any(
             node.node._parts.lifecycle.handover._kept or node.node._parts.lifecycle.handover._made for node in c.running
         )
-        will = wills[0]
+        record = records[0]
         for node in c.running:
-            node.node._parts.lifecycle.handover._kept[will.id] = will
+            node.node._parts.lifecycle.handover._kept[record.id] = record
             node.node._parts.lifecycle.handover.view_changed(node.node.view)
         await notices(c, "lost")
         assert not any(node.node._parts.lifecycle.handover._kept for node in c.running)

@@ -41,10 +41,10 @@ class World:
         self.now = end
 
 
-class Person:
+class TreeActor:
     """An actor in the tree. A leaf needs the dependency to start."""
 
-    def __init__(self, world: World, name: str, strategy: Strategy, children: list[Person], above: Children) -> None:
+    def __init__(self, world: World, name: str, strategy: Strategy, children: list[TreeActor], above: Children) -> None:
         self.world, self.name, self.children, self.above = world, name, children, above
         self.family = Children(strategy, world.rng)
         self.is_up = self.is_closing = False
@@ -77,16 +77,16 @@ class Person:
         """Execute the directives of this supervisor's `Children`."""
         self.supervisor.take(directives)
 
-    supervisor: Person
+    supervisor: TreeActor
 
     def take(self, directives: list[Directive]) -> None:
         for directive in directives:
             match directive:
                 case Start(child, delay):
-                    cast("Person", child).start(delay)
+                    cast("TreeActor", child).start(delay)
                 case Stop(child, is_final):
                     assert not is_final, "nobody is ended for good"
-                    cast("Person", child).stop()
+                    cast("TreeActor", child).stop()
                     self.take(self.family.halted(child))
                 case Escalate():
                     self.stop()
@@ -97,14 +97,14 @@ class Person:
                     assert not isinstance(directive, Closed) or not any(child.is_up for child in self.children)
 
 
-def grown(world: World, strategy: Strategy, depth: int, width: int) -> tuple[Person, list[Person]]:
+def grown(world: World, strategy: Strategy, depth: int, width: int) -> tuple[TreeActor, list[TreeActor]]:
     """Build a tree with the default strategy, and return its root and leaves."""
-    leaves: list[Person] = []
-    root = Person(world, "root", OneForOne(), [], Children(OneForOne(), world.rng))
+    leaves: list[TreeActor] = []
+    root = TreeActor(world, "root", OneForOne(), [], Children(OneForOne(), world.rng))
     root.family = Children(OneForOne(), world.rng, is_root=True)
 
-    def grow(name: str, level: int) -> Person:
-        made = Person(world, name, strategy, [], root.family)
+    def grow(name: str, level: int) -> TreeActor:
+        made = TreeActor(world, name, strategy, [], root.family)
         if level < depth:
             made.children = [grow(f"{name}.{place}", level + 1) for place in range(width)]
             for child in made.children:

@@ -529,7 +529,7 @@ async def test_a_name_is_free_again_once_its_bearer_has_gone(quick: Place) -> No
     assert gates.seen[-1] == "start q"
 
 
-# ---- families whose members live on several nodes --------------------------------------------------
+# ---- children on other nodes --------------------------------------------------
 
 
 @pytest_asyncio.fixture
@@ -636,7 +636,7 @@ async def crash(node: Node) -> None:
     node._state = "stopped"  # pyright: ignore[reportPrivateUsage]
 
 
-# ---- what people are told --------------------------------------------------------------------------
+# ---- logs and diagnostics --------------------------------------------------------------------------
 
 
 async def test_each_restart_is_logged() -> None:

@@ -8,17 +8,17 @@ from dataclasses import dataclass, field
 from ringcast.actors.ref import SPAWNED
 from ringcast.actors.supervision import PERMANENT, Restart
 from ringcast.discovery.member import Member, View
-from ringcast.runtime.registry.leader import (
+from ringcast.runtime.registry.decisions import (
     Answer,
     Begin,
     Effect,
-    Leader,
     Moved,
     Place,
     Reply,
     Stopping,
 )
-from ringcast.runtime.registry.messages import Word, from_wire, to_wire
+from ringcast.runtime.registry.leader import Leader
+from ringcast.runtime.registry.messages import Message, from_wire, to_wire
 from ringcast.runtime.registry.replicas import REPEAT, Send
 from ringcast.runtime.registry.rows import Row, RowId
 
@@ -44,7 +44,7 @@ class World:
     loss: float = 0.0
     now: float = 0.0
     view: View = field(init=False)
-    keepers: dict[str, Leader] = field(init=False)
+    holders: dict[str, Leader] = field(init=False)
     running: dict[str, dict[RowId, Row]] = field(init=False)
     answers: dict[int, Reply] = field(default_factory=dict[int, Reply])
     begun: list[tuple[str, RowId]] = field(default_factory=list[tuple[str, RowId]])
@@ -52,61 +52,61 @@ class World:
     unplaceable: set[RowId] = field(default_factory=set[RowId])
     homeless: set[RowId] = field(default_factory=set[RowId])
     refused: set[RowId] = field(default_factory=set[RowId])
-    kin: dict[RowId, list[RowId]] = field(default_factory=dict[RowId, list[RowId]])
+    children: dict[RowId, list[RowId]] = field(default_factory=dict[RowId, list[RowId]])
     token: int = 0
-    wires: list[tuple[str, str, Word]] = field(default_factory=list[tuple[str, str, Word]])
-    late: list[tuple[str, str, Word]] = field(default_factory=list[tuple[str, str, Word]])
+    wires: list[tuple[str, str, Message]] = field(default_factory=list[tuple[str, str, Message]])
+    late: list[tuple[str, str, Message]] = field(default_factory=list[tuple[str, str, Message]])
 
     def __post_init__(self) -> None:
-        self.keepers = {node: Leader(node) for node in self.ids}
+        self.members = {node: Leader(node) for node in self.ids}
         self.running = {node: {} for node in self.ids}
         self.install(view(1, *self.ids))
 
     def install(self, new: View) -> None:
         self.view = new
         living = {member.id for member in new.members}
-        for node in list(self.keepers):
+        for node in list(self.members):
             if node not in living:
-                del self.keepers[node], self.running[node]
+                del self.members[node], self.running[node]
         order = sorted(living)
         if self.loss:
             self.rng.shuffle(order)
         for node in order:
-            keeper = self.keepers.setdefault(node, Leader(node))
+            core = self.members.setdefault(node, Leader(node))
             self.running.setdefault(node, {})
-            self.do(node, keeper.install(new, self.now))
+            self.do(node, core.install(new, self.now))
             if self.loss:
                 self.deliver()  # some follow the view sooner than others
 
     def do(self, node: str, effects: list[Effect]) -> None:
-        keeper = self.keepers[node]
+        core = self.members[node]
         for effect in effects:
             match effect:
-                case Send(to, word):
-                    self.wires.append((node, to, word))
+                case Send(to, message):
+                    self.wires.append((node, to, message))
                 case Answer(token, reply):
                     assert token not in self.answers or isinstance(self.answers[token], Moved)
                     self.answers[token] = reply
                 case Place(row, is_new):
                     if row.id in self.unplaceable and is_new:
-                        self.do(node, keeper.unplaceable(row.id, "nobody", self.now))
+                        self.do(node, core.unplaceable(row.id, "nobody", self.now))
                     else:
                         fit = sorted(m.id for m in self.view.members if not m.leaving)
                         host = None if row.id in self.homeless else (self.rng.choice(fit), 1)
-                        self.do(node, keeper.placed(row.id, host, "no labels", self.now))
+                        self.do(node, core.placed(row.id, host, "no labels", self.now))
                 case Begin():
                     self.begin(node, effect)
                 case Stopping(row):
                     self.stopped.append(row.id)
 
     def begin(self, node: str, order: Begin) -> None:
-        keeper = self.keepers[node]
+        core = self.members[node]
         host = order.host[0]
-        there, here = self.keepers.get(host), keeper.copies.view
+        there, here = self.members.get(host), core.replicas.view
         assert here is not None
-        is_behind = there is not None and there.copies.view is not None and there.copies.view.number > here.number
+        is_behind = there is not None and there.replicas.view is not None and there.replicas.view.number > here.number
         if there is None or is_behind or self.rng.random() < self.loss:
-            keeper.unanswered(order.host)
+            core.unanswered(order.host)
             return
         outcomes: dict[RowId, str | None] = {}
         for row in order.rows:
@@ -118,9 +118,9 @@ class World:
             if row.id not in self.running[host]:
                 self.begun.append((host, row.id))
             self.running[host][row.id] = row
-            self.kin[row.id] = [child.id for child in order.kin.get(row.id, ())]
+            self.children[row.id] = [child.id for child in order.children.get(row.id, ())]
             outcomes[row.id] = None
-        self.do(node, keeper.begun(order.host, outcomes, self.now))
+        self.do(node, core.begun(order.host, outcomes, self.now))
 
     def settle(self, rounds: int = 60) -> None:
         """Deliver messages, resending lost ones, until none is in flight."""
@@ -128,9 +128,9 @@ class World:
             self.deliver()
             if not self.wires:
                 self.now += REPEAT
-                for node in sorted(self.keepers):
-                    self.do(node, self.keepers[node].tick(self.now))
-                    self.do(node, self.keepers[node].flush())
+                for node in sorted(self.members):
+                    self.do(node, self.members[node].tick(self.now))
+                    self.do(node, self.members[node].flush())
 
     def calm(self) -> None:
         """Deliver messages until the cluster has been quiet for long enough to cover all resends."""
@@ -143,26 +143,26 @@ class World:
 
     def deliver(self) -> None:
         """Deliver the messages in flight, some of which may be lost, delayed or duplicated."""
-        for node in sorted(self.keepers):
-            self.do(node, self.keepers[node].flush())
+        for node in sorted(self.members):
+            self.do(node, self.members[node].flush())
         wires, self.wires = self.wires, []
         if self.loss:
             self.rng.shuffle(wires)
             wires += [wire for wire in self.late if self.rng.random() < 0.3]
             self.late = [*self.late, *wires][-40:]
-        for sender, to, word in wires:
-            if to in self.keepers and sender in self.keepers and self.rng.random() >= self.loss:
-                assert from_wire(to_wire(word)) == word
-                self.do(to, self.keepers[to].receive(word, sender, self.now))
+        for sender, to, message in wires:
+            if to in self.members and sender in self.members and self.rng.random() >= self.loss:
+                assert from_wire(to_wire(message)) == message
+                self.do(to, self.members[to].receive(message, sender, self.now))
 
     def leader(self, row_id: RowId) -> str:
-        keeper = next(iter(self.keepers.values()))
-        return keeper.copies.keepers(a_row(row_id[1]).partition)[0]
+        core = next(iter(self.members.values()))
+        return core.replicas.holders(a_row(row_id[1]).partition)[0]
 
     def ask(self, row_id: RowId, verb: str, *args: object, **options: bool) -> int:
         self.token += 1
         node = self.leader(row_id)
-        self.do(node, getattr(self.keepers[node], verb)(self.token, *args, self.now, **options))
+        self.do(node, getattr(self.members[node], verb)(self.token, *args, self.now, **options))
         return self.token
 
     def claim(self, row: Row, **options: bool) -> Reply | None:
@@ -182,8 +182,8 @@ class World:
         self.settle()
         return self.answers.get(token)
 
-    def copies_of(self, row_id: RowId) -> list[str]:
-        return sorted(node for node, keeper in self.keepers.items() if keeper.copies.row(row_id) is not None)
+    def holders_of(self, row_id: RowId) -> list[str]:
+        return sorted(node for node, core in self.members.items() if core.replicas.row(row_id) is not None)
 
     def host_of(self, row_id: RowId) -> str | None:
         return next((node for node in sorted(self.running) if row_id in self.running[node]), None)

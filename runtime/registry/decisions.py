@@ -1,0 +1,101 @@
+"""The effects that `Leader` returns, and its replies to requests."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ringcast.values import dataclass
+
+from ...discovery.member import Identity
+from .replicas import Send
+from .rows import Row, RowId
+
+LEAVES = "the node leaves"
+"""The reason that a leaving node gives for refusing a start. Placement is retried, and the spawner sees no error."""
+
+
+@dataclass(frozen=True, slots=True)
+class Claimed:
+    """Reply to a spawn, with the actor's row. `is_new` is false if the actor already existed."""
+
+    row: Row
+    is_new: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """Reply: the actor runs on this node incarnation."""
+
+    host: Identity
+
+
+@dataclass(frozen=True, slots=True)
+class Gone:
+    """Reply: the actor has ended or never had a row. `reason` is None if the actor is unknown."""
+
+    reason: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Unplaced:
+    """Reply: the actor could not be started, and its row is removed."""
+
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Noted:
+    """Reply: all replicas have the actor's notes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """Reply: look up the leader and retry, for example because this member does not lead the row."""
+
+
+Reply = Claimed | Located | Gone | Unplaced | Noted | Moved
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """Effect: reply to the request that `token` identifies."""
+
+    token: int
+    reply: Reply
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Effect: choose a host for a row, then call `Leader.placed`. `is_new` marks the first attempt."""
+
+    row: Row
+    is_new: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """Effect: tell a node to start actors, then pass the results to `Leader.begun`.
+
+    Attributes:
+        host: The node incarnation.
+        rows: The actors to start.
+        children: The existing named children of these actors, by parent.
+        held: The actors that get a cell now, but start only on their supervisor's request.
+        is_restart: Whether any of the actors ran before. Restarts come in bursts, so they are rate-limited.
+    """
+
+    host: Identity
+    rows: tuple[Row, ...]
+    children: Mapping[RowId, tuple[Row, ...]]
+    held: frozenset[RowId]
+    is_restart: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Stopping:
+    """Effect: tell an actor's host to stop the actor permanently."""
+
+    row: Row
+
+
+Effect = Send | Answer | Place | Begin | Stopping

@@ -1,0 +1,153 @@
+"""Chooses the node for a spawned actor from its placement and the members' labels and loads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import (
+    NOT_SENT,
+    CallError,
+    Unreachable,
+)
+
+from ...actors.placement import Labels, LeastLoaded, Near, Placement
+from ...actors.ref import SPAWNED, ActorRef, display
+from ...discovery.partitions.groups import owners_of
+from ...discovery.partitions.ring import key_hash, partition_of
+from .decisions import (
+    Effect,
+)
+from .leader import Leader
+from .rows import Row
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..routing.node_calls import NodeCalls
+
+
+class HostChoice:
+    """Executes the `Place` effects of one node's `Leader`."""
+
+    def __init__(
+        self,
+        host: Host,
+        system: NodeCalls,
+        leader: Leader,
+        execute: Callable[[Iterable[Effect]], None],
+        locate: Callable[[ActorRef], Awaitable[str]],
+    ) -> None:
+        """Pass follow-up effects to `execute`, and find the actor of a `Near` placement with `locate`."""
+        self._host = host
+        self._system = system
+        self._leader = leader
+        self._execute = execute
+        self._locate = locate
+
+    async def place(self, row: Row, is_new: bool) -> None:
+        """Choose a host for a row and report the result to the leader."""
+        try:
+            host = await self._choose(row)
+        except CallError as error:
+            why = str(error.args[0])
+            if is_new and error.node is None:
+                self._execute(self._leader.unplaceable(row.id, why, monotonic()))
+            else:
+                self._execute(self._leader.placed(row.id, None, why, monotonic()))
+            return
+        member = self._host.kinds.members.get(host)
+        identity = None if member is None else member.identity
+        self._execute(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
+
+    async def _choose(self, row: Row) -> str:
+        """Return the id of the node that should run an actor.
+
+        Raises:
+            CallError: If no node is suitable now. The error's `node` is set if waiting for a node may help.
+        """
+        kinds = self._host.kinds
+        kind = kinds.named(row.type_name)
+        key = SPAWNED, row.path
+        placement = placement_from_wire(self._host.codec.unpack(row.spec)[1])
+        ids = kinds.hosts(kind)
+        if isinstance(placement, Near):
+            try:
+                near = await self._locate(placement.ref)
+            except CallError:
+                pass  # the other actor has ended or has no host: fall back to the ring
+            else:
+                if await self.is_unrestricted(near):
+                    return near
+        elif isinstance(placement, LeastLoaded) and ids:
+            loads = await asyncio.gather(*(self._system.call(node, "load") for node in ids), return_exceptions=True)
+            known = [(load, node) for load, node in zip(loads, ids, strict=True) if isinstance(load, int)]
+            for _, node in sorted(known):
+                if await self.is_unrestricted(node):
+                    return node
+        elif isinstance(placement, Labels):
+            wanted = dict(placement.wanted)
+            members = kinds.members
+            fitting = [node for node in ids if wanted.items() <= dict(members[node].labels).items()]
+            if not fitting:
+                raise Unreachable(
+                    f"no member that hosts {kind.name} carries the labels {wanted}: start a node with "
+                    f"Node(labels={wanted})",
+                    certainty=NOT_SENT,
+                    actor=display(kind.name, key),
+                    node="one with these labels",
+                )
+            ids = tuple(fitting)
+        if not ids:
+            return kinds.owner(kind, key, None)  # raises the error for a class that no member hosts
+        while ids:
+            node = owners_of(ids)[partition_of(key_hash(kind.name, key))]
+            if await self.is_unrestricted(node):
+                return node
+            ids = tuple(other for other in ids if other != node)
+        raise Unreachable(
+            f"only limited nodes host {kind.name}, and they run no spawned actors: import its module on a node that "
+            f"has the cluster's secret",
+            certainty=NOT_SENT,
+            actor=display(kind.name, key),
+        )
+
+    async def is_unrestricted(self, node: str) -> bool:
+        """Return whether a member has a valid, unlimited credential, as spawning and watching require.
+
+        Raises:
+            CallError: If the member has not presented its certificate yet and does not reply.
+        """
+        peers, member = self._system.peers, self._host.kinds.members.get(node)
+        if peers.is_over(node):
+            return False
+        if member is None or member.has_secret or node == self._host.node_id:
+            return True
+        if not peers.is_up(node):
+            await self._system.call(node, "load")
+        return not peers.is_limited(node)
+
+
+def placement_to_wire(placement: Placement) -> list[Any]:
+    """Encode a placement as plain values."""
+    match placement:
+        case Labels(wanted):
+            return ["labels", [[*label] for label in wanted]]
+        case Near(ref):
+            return ["near", ref]
+        case _:
+            return [type(placement).__name__.lower()]
+
+
+def placement_from_wire(parts: list[Any]) -> Placement | None:
+    """Decode a placement. Return None for ring and local placement, which need no special handling."""
+    match parts:
+        case ["labels", wanted]:
+            return Labels(**dict(wanted))
+        case ["near", ref]:
+            return Near(ref)
+        case ["leastloaded"]:
+            return LeastLoaded()
+        case _:
+            return None
