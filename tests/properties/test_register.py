@@ -7,10 +7,10 @@ import random
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ringcast.runtime.registry.leader import Claimed, Gone
-from ringcast.runtime.registry.replicas import COPIES
+from ringcast.runtime.registry.decisions import Claimed, Gone
+from ringcast.runtime.registry.replicas import REPLICAS
 from ringcast.runtime.registry.rows import RowId
-from tests.unit.runtime.keepers import World, a_row, view
+from tests.unit.runtime.registry_model import World, a_row, view
 
 FIVE = ("a", "b", "c", "d", "e")
 
@@ -64,8 +64,8 @@ def tell_a_story(seed: int) -> None:
     world.calm()
     for row_id in sorted(alive):
         assert world.host_of(row_id) is not None, f"{row_id} is lost"
-        assert len(world.copies_of(row_id)) == min(COPIES, len(world.keepers))
+        assert len(world.holders_of(row_id)) == min(REPLICAS, len(world.members))
     for row_id in sorted(ended):
         assert world.host_of(row_id) is None, f"{row_id} is back"
-        copies = [keeper.copies.row(row_id) for keeper in world.keepers.values()]
-        assert all(copy is None or copy.ended is not None for copy in copies), "a word to forget it may be lost"
+        replicas = [core.replicas.row(row_id) for core in world.members.values()]
+        assert all(replica is None or replica.ended is not None for replica in replicas), "Forget may be lost"

@@ -168,8 +168,8 @@ class Forest(Checker):
         """See that all keepers of each row have it, in one version that is none from before; else return who not."""
         nodes: dict[str, Any] = {node.id: node for node in self._sim.nodes.values()}
         for row_id in self.promised:
-            keepers = next(iter(nodes.values()))._parts.registry._leader.copies.keepers(partition_of_path(row_id[1]))
-            rows = [nodes[keeper]._parts.registry._leader.copies.row(row_id) for keeper in keepers]
+            holders = next(iter(nodes.values()))._parts.registry._leader.replicas.holders(partition_of_path(row_id[1]))
+            rows = [nodes[holder]._parts.registry._leader.replicas.row(row_id) for holder in holders]
             versions = {row.version for row in rows if row is not None}
             if None in rows or len(versions) != 1 or rows[0].ended is not None:
                 return f"{row_id} has copies {rows}"

@@ -24,8 +24,8 @@ from ringcast.discovery.storage.archive import Archive
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.ownership import Ownership
 from ringcast.runtime.links.link import Link
-from ringcast.runtime.registry.messages import Digests, Same
-from ringcast.runtime.registry.replicas import Copy, CopyEffect, Replicas, Send
+from ringcast.runtime.registry.messages import Digests, InSync
+from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, Send
 from ringcast.runtime.routing.incoming import Incoming
 from ringcast.runtime.simulation.disk import VirtualFolder
 
@@ -167,10 +167,10 @@ def no_fence_acknowledgement(patch: Patch) -> None:
 def copies_not_compared(patch: Patch) -> None:
     """A keeper takes its copy of the register for its leader's, and does not look whether it is."""
 
-    def compare(self: Replicas, word: Digests, sender: str) -> list[CopyEffect]:
-        for partition in word.digests:
-            self.copies.setdefault(partition, Copy()).complete_in = word.view
-        return [Send(sender, Same(word.view, tuple(word.digests)))]
+    def compare(self: Replicas, message: Digests, sender: str) -> list[ReplicaEffect]:
+        for partition in message.digests:
+            self.partitions.setdefault(partition, Replica()).complete_in = message.view
+        return [Send(sender, InSync(message.view, tuple(message.digests)))]
 
     patch.setattr(Replicas, "_compare", compare)
 

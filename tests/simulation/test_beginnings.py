@@ -11,7 +11,7 @@ from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.profile import LOCAL
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.links.peers import Peers
-from ringcast.runtime.registry.registry import COURTESY, DIALS_EVERY
+from ringcast.runtime.registry.registry import DIALS_EVERY, JOIN_WAIT
 from ringcast.testing import Cluster, Quality, cluster, simulated
 
 
@@ -110,4 +110,4 @@ async def test_a_member_that_cannot_be_dialled_by_a_newcomer_dials_it() -> None:
             patch.setattr(Peers, "_attempt", fails)
             await c.start(1)
             took = await c.until(lambda: c.node(0).node._parts.peers.is_up(c.node(1).id), 5, "a connection")
-        assert took < 2 * COURTESY
+        assert took < 2 * JOIN_WAIT
