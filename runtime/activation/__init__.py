@@ -1,1 +1,4 @@
-"""Actors at work on this node: their classes, mailboxes and turns, from the first message to the end."""
+"""The actors that run on this node: their classes, mailboxes and turns.
+
+Read in this order: `envelope`, `mailbox`, `cell`, `runner`, `outcomes`, `host`, `kinds`, `ownership`, `lease`.
+"""

@@ -1,7 +1,7 @@
-"""Call cycles: a chain of asks that comes back to an actor which waits in it.
+"""Detection of call cycles: chains of asks that return to an actor which is waiting in the same chain.
 
-Judged at the target, by whether the waiting turn still runs there: tasks that a handler started may
-outlive their turn and carry its chain.
+The target checks whether the waiting turn is still running. The chain alone is not enough, because a task that a
+handler started carries the chain and may outlive its turn.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 
 
 def enter(cell: Cell, envelope: Envelope) -> bool:
-    """Judge a message that carries a chain: a cycle is refused, a reentrant one runs at once.
+    """Check a message for a cycle. In a cycle, a reentrant handler runs at once and any other call fails.
 
     Returns:
-        Whether the message has been dealt with.
+        Whether the message was handled here and must not be queued.
     """
     message, _, _, sink, number, _, chain, _ = envelope
     if not any(_waits(cell, *entry) for entry in chain):
         return False
     if message.options.reentrant and cell.host.gate.is_open:
-        cell.run_beside(envelope)
-    elif message.options.reentrant:  # it cannot wait in the mailbox, behind the turn that waits for it
+        cell.start_side_turn(envelope)
+    elif message.options.reentrant:  # queued behind the turn that awaits it, the call would deadlock
         if sink is not None:
             sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))
     elif sink is not None:

@@ -1,12 +1,12 @@
-"""A cell: one activation of one actor, its mailbox and its turns.
+"""A cell holds one activation of an actor, with its mailbox, and runs its turns.
 
-Messages are handled one at a time, in order, by a drain task that lives only while there is
-something to do, so an idle actor costs no task and no queue. A turn may begin at once, where its
-message came from (`run_now`; see `runner`). Each turn begins in a clean context, so what a handler
-sets in a context variable ends with its turn. `read_only` handlers run in tasks of their own beside
-one another; an exclusive turn waits for them.
+A drain task handles messages one at a time, in order. It exists only while there is work, so an idle actor costs no
+task and no queue. A turn may also start *inline*, on the stack of the code that delivers the message (`run_now`; see
+`runner`). Each turn starts in a clean context, so context variables do not outlive it.
 
-What happens to an activation that fails, is idle, or has to go is decided by the host.
+`read_only` handlers run concurrently, each in its own task, as *side turns*. An exclusive turn waits for them.
+
+The host decides what happens to an activation that fails, is idle or must move.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from .context import ActivationContext
 from .envelope import Envelope
 from .handler_tasks import tasks_by_cell
 from .mailbox import Mailbox, lighten
-from .outcomes import bounded, expire, fitting, forget_cancel, shed, went_wrong
+from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
 from .ownership import FENCED, NOWHERE, PASSING
 from .runner import DONE, RUNNING, Runner, Suspended, swap_task
 from .streams import serve_stream
@@ -47,26 +47,26 @@ if TYPE_CHECKING:
     from .kinds import Kind
 
 INLINE_WINDOW = 0.004
-"""Seconds of a tick in which calls of this node may begin their turns at once."""
+"""Seconds per loop iteration during which local calls may start their turns inline."""
 INLINE_DEPTH = 8
-"""How deep turns that begin at once may stand inside one another."""
+"""Maximum nesting depth of inline turns."""
 
-_UNHURRIED = frozenset({"idle", "moved", "leaving"})
-"""Reasons of an end that lets streams come to theirs."""
+_GRACEFUL_REASONS = frozenset({"idle", "moved", "leaving"})
+"""Stop reasons that let running streams finish first."""
 
 _NO_CHAIN: Final = ()
-"""The one empty tuple: a local message outside of a chain of calls is known by it at once."""
+"""The empty tuple. An identity test against it recognises a local message without a call chain."""
 
 NOT_NOW = object()
 SUSPENDED = object()
 
 
 class Cell(Mailbox):
-    """One activation. Made by the host; everything else goes through its methods.
+    """One activation of an actor. Only the host creates cells.
 
     Attributes:
-        transaction: The running turn of a durable actor; None for others.
-        is_saving: Whether that turn is being saved, and so cannot be cancelled any more.
+        transaction: The running turn of a durable actor; None for other actors.
+        is_saving: Whether the running turn is being saved, and can no longer be cancelled.
     """
 
     transaction: Transaction | None = None
@@ -76,8 +76,8 @@ class Cell(Mailbox):
         "__weakref__",
         "actor",
         "backlog",
-        "burden",
         "cancelling",
+        "charged",
         "children",
         "current",
         "epoch",
@@ -98,8 +98,8 @@ class Cell(Mailbox):
     )
 
     def __init__(self, host: Host, kind: Kind, key: Any) -> None:
-        """Make an empty cell; the actor itself is made before its first turn."""
-        self.host = host  # the mailbox's, written out: an actor's first message waits for this
+        """Create an empty cell. The actor is instantiated before its first turn."""
+        self.host = host  # `Mailbox.__init__`, inlined: it is on the path of an actor's first message
         self.kind = kind
         self.key = key
         self.queue = self.task = self.parked = self.deferred = self.debts = None
@@ -110,39 +110,40 @@ class Cell(Mailbox):
         self.current: Envelope | None = None
         self.since = 0.0
         self.cancelling = 0
-        self.burden: Envelope | None = None
-        """The message of the running turn, while it still counts for much in its peer's account."""
+        self.charged: Envelope | None = None
+        """The running turn's message, if it is large and still charged to its peer's account."""
         self.side: dict[int, tuple[Envelope, asyncio.Task[None], float, bool]] | None = None
         self.timers: set[Timer] | None = None
         self.remembered: dict[tuple[str, str], Remembered] | None = None
         self.children: Children | None = None
-        """What it supervises."""
+        """The actors that this actor supervises."""
         self.spawn_state: SpawnState | None = None
         self.retiring: str | None = None
         self.fault: BaseException | None = None
         self.failures = 0
         self.not_before = 0.0
         self.pause: asyncio.Future[None] | None = None
-        """What `_begin` waits for while it is too early to make the actor."""
+        """The future that `_begin` awaits during a restart backoff."""
         self.last_used = monotonic()
         self.backlog: QueueDelay | None = None
-        """What is seen of a queue whose messages wait for long; see `shed`."""
+        """Queue delay measurements, kept while the mailbox is overloaded; see `shed`."""
         self.tenure = NOWHERE
-        """Where its activation is counted: a partition, or `UNCOUNTED`; see `ownership`."""
+        """The partition that counts this activation, or `UNCOUNTED`, or `NOT_ADMITTED`; see `ownership`."""
 
     # ---- turns -------------------------------------------------------------------------------
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
-        """Begin a turn at once, if the actor is idle and its handler is a plain one, called without keywords.
+        """Start a turn inline if the actor is idle.
 
-        The caller has seen that no task drains the mailbox.
+        The caller must have checked that the handler is plain, the call has no keywords, and no task drains the
+        mailbox.
 
         Returns:
-            The handler's value; `SUSPENDED` if it has begun and goes on later, answering its sink;
-            `NOT_NOW` if it was not begun.
+            The handler's result; `SUSPENDED` if the handler continues later and then answers the sink;
+            `NOT_NOW` if the turn was not started.
 
         Raises:
-            BaseException: What the handler raised; the sink has not been told.
+            BaseException: Any exception of the handler. It has not been passed to the sink.
         """
         host = self.host
         runners = host.runners
@@ -151,16 +152,16 @@ class Cell(Mailbox):
         if (
             self.side is not None
             or self.retiring is not None
-            or self.queue  # it waits for the loop to see that turns may begin again
+            or self.queue  # earlier messages wait until the cell is admitted again
             or not parked
             or runners.depth >= INLINE_DEPTH
             or now >= host.gate.until_monotonic
-            or (actor is None and not self._may_be_made())
+            or (actor is None and not self._can_create_inline())
         ):
             return NOT_NOW
         message = envelope[0]
         args = envelope[1]
-        function = message.function  # a local is called quicker than an attribute
+        function = message.function  # calling a local is faster than calling an attribute
         runner = parked.pop()
         self.task = task = runner.task
         loop = runners.loop
@@ -187,15 +188,15 @@ class Cell(Mailbox):
                 refusal = host.start_failed(self, error)
                 self._over(runner)
                 raise refusal(envelope) from error
-            misfit = fitting(self, message, error)
-            has_run = misfit is error
+            classified = classify_error(self, message, error)
+            has_run = classified is error
             if has_run:
                 runner.renew()
             if blame(error, is_asked=True, has_run=has_run, failures=self.kind.actor.failures) & Blame.SUPERVISOR:
                 host.failed(self, error, envelope)
             self._over(runner)
             if not has_run:
-                raise misfit from None
+                raise classified from None
             raise
         finally:
             runners.depth -= 1
@@ -209,7 +210,7 @@ class Cell(Mailbox):
             runner.give(partial(self._drain, Suspended(runner, yielded)))
             return SUSPENDED
         value = runner.value
-        self.task = self.current = runner.value = None  # `_over`, written out
+        self.task = self.current = runner.value = None  # `_over`, inlined
         if len(runner.context) > 1:
             runners.discard(runner)
         else:
@@ -219,11 +220,11 @@ class Cell(Mailbox):
         return value
 
     def move_now(self, message: Message, args: Any, now: float) -> Any:
-        """Take the whole turn of a handler that only moves values, if the actor is idle; see `moves` and `run_now`.
+        """Run a whole turn of a handler that only moves values, if the actor is idle; see `run_now`.
 
         Returns:
-            The handler's value; `NOT_NOW` if it was not begun, or has raised: where it does so again, errors are
-            sorted out.
+            The handler's result, or `NOT_NOW` if it was not started or raised. The caller then takes the normal path,
+            where the handler raises again and the error is handled.
         """
         host = self.host
         actor, function = self.actor, message.function
@@ -245,17 +246,17 @@ class Cell(Mailbox):
         self.since = self.last_used = now
         return value
 
-    def _may_be_made(self) -> bool:
-        """Return whether the actor can be made at once, as one that has no state and no `on_start`."""
+    def _can_create_inline(self) -> bool:
+        """Return whether the actor can be instantiated inline: it has no stored state and no `on_start`."""
         return (
-            self.kind.begins_plainly
+            self.kind.can_start_inline
             and self.spawn_state is None
             and not self.not_before
             and (self.tenure != NOWHERE or self.host.ownership.enter(self))
         )
 
     def _over(self, runner: Runner) -> None:
-        """A turn that was begun at once has ended at once."""
+        """Clean up after an inline turn that finished without suspending."""
         self.task = None
         self.current = None
         runners = self.host.runners
@@ -267,13 +268,13 @@ class Cell(Mailbox):
             self.start()
 
     def start(self) -> None:
-        """See that the mailbox is drained, from the loop's next tick on, or as soon as turns may begin here."""
+        """Drain the mailbox from the next loop iteration, or as soon as the cell is admitted."""
         if self.retiring is None and self.fault is None and not self.host.ownership.admits(self):
             return
         self.task = self.host.runners.start(self._drain).task
 
     async def _drain(self, begun: Awaitable[Any] | None = None) -> None:
-        """Run turns until there is nothing left to do; `begun` is one whose first step was taken."""
+        """Run turns until the mailbox is empty. `begun` is a suspended inline turn to finish first."""
         try:
             if begun is not None:
                 assert self.current is not None
@@ -290,28 +291,28 @@ class Cell(Mailbox):
                 forget_cancel(self, self.task)
             self.task = None
             self.current = None
-            self.unburden()
+            self.uncharge_current()
         if self.retiring is not None:
-            if self._holders():
-                return  # the last of them calls us again
+            if self._blocking_tasks():
+                return  # the last side turn restarts the drain
             self.task = asyncio.current_task()
             await self.host.retire(self)
             return
         goes_on = self.spawn_state is not None and self.actor is None and self.kind.cells.get(self.key) is self
-        if self.queue or goes_on:  # a failure left something, or this runner's context is spent
+        if self.queue or goes_on:  # a failure left work behind, or this runner's context is dirty
             self.start()
             return
         self.queue = None
         self.last_used = monotonic()
 
     def _resumed(self, begun: Awaitable[Any], envelope: Envelope) -> Awaitable[Any]:
-        """Return what is still to be awaited of a turn that was begun."""
+        """Return the awaitable that finishes a suspended inline turn."""
         return begun
 
     async def _begin(self) -> bool:
-        """Make the actor. Return False if that failed, or it is to go before it was made."""
+        """Instantiate and start the actor, unless the cell is retiring. Return False if it cannot start now."""
         while (wait := self.not_before - monotonic()) > 0 and self.retiring is None:
-            await self._rest(wait)
+            await self._sleep(wait)
         if self.retiring is not None:
             return True
         if not self.host.ownership.admits(self):
@@ -322,8 +323,8 @@ class Cell(Mailbox):
             self._make(monotonic())
             assert self.actor is not None
             if self.children is not None:
-                self.children.reopen()  # they were kept for this start
-            if not self.kind.begins_plainly:
+                self.children.reopen()  # the children were kept across the restart
+            if not self.kind.can_start_inline:
                 await self._run_on_start(self.actor)
             if isinstance(self.actor, Supervisor):
                 await self.host.lifecycle.declare(self, self.actor)
@@ -331,7 +332,7 @@ class Cell(Mailbox):
                 self.host.lifecycle.adopt_children(self)
         except asyncio.CancelledError:
             if self.retiring is not None and not self.host.runners.is_closed and self.task is not None:
-                self.task.uncancel()  # it took too long to start; it goes in order
+                self.task.uncancel()  # the start took too long; the normal shutdown still runs
                 return True
             self.actor = None
             raise
@@ -344,28 +345,28 @@ class Cell(Mailbox):
         return True
 
     async def _prepare(self) -> bool:
-        """Do what comes before the actor can be made; False if it cannot be now, and who waits has been told."""
+        """Prepare to instantiate the actor. An override that cannot must handle the waiting calls and return False."""
         return True
 
     async def _run_on_start(self, actor: Actor) -> None:
         await actor.on_start()
 
     async def run_on_stop(self, actor: Actor, reason: str) -> None:
-        """Run the actor's `on_stop`, in the turn that is set."""
+        """Run the actor's `on_stop`. The caller has set the current turn."""
         await actor.on_stop(reason)
 
     def _next_epoch(self) -> int:
         return self.host.next_epoch(self.epoch >> 32)
 
     def door(self) -> ActivationContext:
-        """Return what stands behind the actor's context."""
+        """Create the object that implements the actor's `Context`."""
         return ActivationContext(self)
 
-    def _furnish(self, actor: Actor) -> None:
-        """Give a new actor what it has before its ``__init__`` runs, beside its context."""
+    def _load_state(self, actor: Actor) -> None:
+        """Give a new actor its state before its ``__init__`` runs. Only durable actors have any."""
 
-    async def _rest(self, seconds: float) -> None:
-        """Wait until it may be time to make the actor; `_wake` ends that early."""
+    async def _sleep(self, seconds: float) -> None:
+        """Sleep for `seconds`, or until `_wake` is called."""
         self.pause = asyncio.get_running_loop().create_future()
         timer = None if seconds == math.inf else self.host.loop.call_later(seconds, self._wake)
         try:
@@ -380,7 +381,7 @@ class Cell(Mailbox):
             self.pause.set_result(None)
 
     def _make(self, now: float) -> None:
-        """Make the actor, in a turn of its own; `on_start` is still to come."""
+        """Instantiate the actor in a turn of its own. This does not run `on_start`."""
         self.epoch = self._next_epoch()
         self.number = self.turn = number = self.number + 1
         self.since = now
@@ -389,7 +390,7 @@ class Cell(Mailbox):
         cls = self.kind.actor.cls
         actor = cls.__new__(cls)
         actor.context = Context(self)
-        self._furnish(actor)
+        self._load_state(actor)
         if self.spawn_state is None:
             actor.__init__()  # type: ignore[misc]
         else:
@@ -397,7 +398,7 @@ class Cell(Mailbox):
         self.actor = actor
 
     async def _turns(self) -> None:
-        """Run the turns of what waits; `current` is the last one's until the loop goes on, or the drain ends."""
+        """Run the queued messages. `current` keeps the last one until the drain yields to the loop or ends."""
         mailbox = self.queue
         if mailbox is None:
             return
@@ -406,10 +407,10 @@ class Cell(Mailbox):
         context = runners.tasks[self.task].context
         actor = self.actor
         gate = self.host.gate
-        light: Weighed | None = None  # the chain of the last small message of a peer, and whose account it is in
+        light: Weighed | None = None  # cached: the chain of the last small message from a peer, and its account
         account: Account | None = None
         slice_end = monotonic() + runners.share()
-        while mailbox and self.retiring is None and len(context) <= 1:  # else it is spent: see runner
+        while mailbox and self.retiring is None and len(context) <= 1:  # a dirty context needs a new runner
             now = monotonic()
             if now > slice_end:
                 self.current = None
@@ -419,16 +420,16 @@ class Cell(Mailbox):
                 slice_end = now + runners.share()
                 shed(self, now, now - left_off)
                 continue
-            if self.side and not mailbox[0][0].options.read_only and self._holders():
+            if self.side and not mailbox[0][0].options.read_only and self._blocking_tasks():
                 self.current = None
                 if not await self._readers_done() or self.fault is not None:
                     return
-                continue  # it may have been cancelled while it waited
+                continue  # the next call may have been cancelled meanwhile
             if now >= gate.until_monotonic:
                 return
             envelope = mailbox.popleft()
             message, args, kwargs, sink, number, deadline, chain, _ = envelope
-            if chain is light and account is not None:  # `Account.remove`, written out
+            if chain is light and account is not None:  # `Account.remove`, inlined
                 account.waiting -= LIGHT
                 if account.is_held:
                     account.remove(0)
@@ -437,58 +438,57 @@ class Cell(Mailbox):
                     light, account = chain, chain.account
                     account.remove(LIGHT)
                 else:
-                    self.burden = envelope
+                    self.charged = envelope
                     chain.leave()
             if self.parked or self.deferred:
                 self.room()
             if now > deadline:
                 self.current = None
                 expire(self, envelope)
-                self.unburden()
+                self.uncharge_current()
                 continue
             if message.is_plain and not kwargs:
                 self.number = self.turn = turn = self.number + 1
                 self.current = envelope
                 self.since = now
                 set_turn((self, turn, envelope))
-                function = message.function  # a local is called quicker than an attribute
+                function = message.function  # calling a local is faster than calling an attribute
                 try:
-                    if len(args) == 1:  # a call without a star is quicker by a tenth of the turn
+                    if len(args) == 1:  # avoiding `*args` saves a tenth of the turn's time
                         value = await function(actor, args[0])  # type: ignore[misc]
                     else:
                         value = await function(actor, *args)  # type: ignore[misc]
                     if sink is not None:
                         sink.reply(number, value)
                 except BaseException as error:
-                    if went_wrong(self, envelope, error):
+                    if handle_error(self, envelope, error):
                         return
                 else:
                     if message.only_computes and mailbox and await self._go_on(envelope, mailbox, slice_end):
                         return
             elif not message.is_plain and message.options.read_only:
-                self.run_beside(envelope)
+                self.start_side_turn(envelope)
                 continue
             else:
                 self.number = self.turn = turn = self.number + 1
                 self.current = envelope
                 self.since = now
                 set_turn((self, turn, envelope))
-                if await self._turn(self._special(envelope), envelope):
+                if await self._turn(self._run_handler(envelope), envelope):
                     return
-            if self.burden is not None:
-                self.unburden()
+            if self.charged is not None:
+                self.uncharge_current()
 
     async def _go_on(self, last: Envelope, mailbox: deque[Envelope], slice_end: float) -> bool:
-        """Take the turns of messages that are like the last one, whose handler only computes.
+        """Run the following calls of the same compute-only handler as one batch.
 
-        Nothing but what the values do by themselves can look at such a turn from inside, nothing comes between two of
-        them, and none takes long. So they are counted together, and there is one running turn for all, without limit,
-        chain or trace, as a hook has it.
+        Such turns are short and never suspend, and only the operators of their values could observe them. So they are
+        counted together and share one current turn, which like a hook's has no deadline, chain or trace.
 
         Returns:
-            Whether the actor has failed. What waits behind may be of the same kind.
+            Whether the actor failed. More calls of the same handler may remain queued.
         """
-        if self.side or self.parked or self.deferred or self.burden is not None:
+        if self.side or self.parked or self.deferred or self.charged is not None:
             return False
         message, chain = last[0], last[6]
         actor, function, gate = self.actor, message.function, self.host.gate
@@ -510,7 +510,7 @@ class Cell(Mailbox):
                 if sink is not None:
                     sink.reply(number, value)
         except BaseException as error:
-            return went_wrong(self, envelope, error)
+            return handle_error(self, envelope, error)
         finally:
             turns = before - len(mailbox)
             self.number = self.turn = self.number + turns
@@ -518,10 +518,10 @@ class Cell(Mailbox):
                 chain.account.remove(LIGHT * turns)
         return False
 
-    def unburden(self) -> None:
-        """The turn of a large message is over: it counts no more."""
-        if self.burden is not None:
-            envelope, self.burden = self.burden, None
+    def uncharge_current(self) -> None:
+        """Take a large message off its peer's account when its turn has ended."""
+        if self.charged is not None:
+            envelope, self.charged = self.charged, None
             lighten(envelope)
 
     async def _turn(self, running: Awaitable[Any], envelope: Envelope) -> bool:
@@ -532,11 +532,11 @@ class Cell(Mailbox):
             if sink is not None and not envelope[0].streams:
                 sink.reply(number, value)
         except BaseException as error:
-            return went_wrong(self, envelope, error)
+            return handle_error(self, envelope, error)
         return False
 
-    async def _special(self, envelope: Envelope) -> Any:
-        """Run a handler that streams, has a limit of its own, or is called with keywords."""
+    async def _run_handler(self, envelope: Envelope) -> Any:
+        """Run a handler that streams, has its own timeout, or is called with keywords."""
         message, args, kwargs, *_ = envelope
         if message.streams:
             await serve_stream(self, envelope)
@@ -544,16 +544,19 @@ class Cell(Mailbox):
         try:
             running = message.function(self.actor, *args, **(kwargs or {}))  # type: ignore[misc]
         except TypeError as error:
-            raise fitting(self, message, error) from None
+            raise classify_error(self, message, error) from None
         if message.options.timeout is not None:
             running = bounded(self, running, envelope)
         return await running
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
-        """Give an error to whom it belongs; return whether it is the actor's own failure."""
+        """Pass a turn's error to the caller, the supervisor or the dead letters; return whether the actor failed."""
         sink, number = envelope[3], envelope[4]
-        is_misfit = isinstance(error, WrongArguments) and (error.actor, error.method) == (self.name, envelope[0].name)
-        whose = blame(error, is_asked=sink is not None, has_run=not is_misfit, failures=self.kind.actor.failures)
+        not_called = isinstance(error, WrongArguments) and (error.actor, error.method) == (
+            self.name,
+            envelope[0].name,
+        )
+        whose = blame(error, is_asked=sink is not None, has_run=not not_called, failures=self.kind.actor.failures)
         if sink is not None:
             sink.fail(number, error)
             if not isinstance(error, (Exception, asyncio.CancelledError)) and not whose & Blame.SUPERVISOR:
@@ -565,27 +568,27 @@ class Cell(Mailbox):
         self.host.failed(self, error, envelope)
         return True
 
-    # ---- turns beside the drain: read-only and reentrant ones -----------------------------------
+    # ---- side turns: read-only and reentrant handlers ----------------------------------------
 
-    def run_beside(self, envelope: Envelope) -> None:
-        """Run a turn in a task of its own. A read-only stream holds no turn; others do."""
+    def start_side_turn(self, envelope: Envelope) -> None:
+        """Run a side turn in its own task. It blocks exclusive turns unless it is a stream."""
         if self.side is None:
             self.side = {}
         self.number = turn = self.number + 1
         message = envelope[0]
         holds = not message.streams
-        task = asyncio.Task(self._beside(envelope, turn), loop=self.host.loop, context=contextvars.Context())
+        task = asyncio.Task(self._side_turn(envelope, turn), loop=self.host.loop, context=contextvars.Context())
         self.side[turn] = (envelope, task, monotonic(), holds)
-        if (burden := self.burden) is not None:  # else it was small, or has not waited
-            self.burden = None
-            task.add_done_callback(lambda _: lighten(burden))
+        if (charged := self.charged) is not None:  # None if the message is small or was never queued
+            self.charged = None
+            task.add_done_callback(lambda _: lighten(charged))
 
-    async def _beside(self, envelope: Envelope, turn: int) -> None:
+    async def _side_turn(self, envelope: Envelope, turn: int) -> None:
         sink, number = envelope[3], envelope[4]
         set_turn((self, turn, envelope))
         failed = False
         try:
-            value = await self._special(envelope)
+            value = await self._run_handler(envelope)
             if sink is not None and not envelope[0].streams:
                 sink.reply(number, value)
         except asyncio.CancelledError as error:
@@ -594,7 +597,7 @@ class Cell(Mailbox):
             if not task.cancelling():
                 failed = self.raised(envelope, error)
             elif sink is not None and self.retiring != FENCED:
-                sink.fail(number, self.host.lost(self, envelope, "was cancelled, for its activation ended"))
+                sink.fail(number, self.host.lost(self, envelope, "was cancelled because its activation ended"))
         except BaseException as error:
             failed = self.raised(envelope, error)
         finally:
@@ -604,58 +607,58 @@ class Cell(Mailbox):
                 if not side:
                     self.side = None
             self.last_used = monotonic()
-            if self.task is None and not self._holders() and (failed or self.queue or self.retiring):
+            if self.task is None and not self._blocking_tasks() and (failed or self.queue or self.retiring):
                 self.start()
 
     async def _readers_done(self) -> bool:
-        """Wait for the turns beside; return False if the cell is to go meanwhile."""
-        while tasks := self._holders():
+        """Wait for the blocking side turns; return False if the cell began to retire meanwhile."""
+        while tasks := self._blocking_tasks():
             await asyncio.wait(tasks)
         return self.retiring is None
 
-    def _holders(self) -> list[asyncio.Task[None]]:
-        """Return the tasks of turns beside the drain; read-only streams hold no turn."""
+    def _blocking_tasks(self) -> list[asyncio.Task[None]]:
+        """Return the tasks of the side turns that block exclusive turns: all but streams."""
         return [task for _, task, _, holds in (self.side or {}).values() if holds]
 
     def holds(self, envelope: Envelope) -> bool:
-        """Whether a message still waits or runs here."""
+        """Return whether a message is still queued or running here."""
         return (
             self.current is envelope
             or any(waiting is envelope for waiting in self.queue or ())
             or any(running is envelope for running, _, _, _ in (self.side or {}).values())
         )
 
-    # ---- the end -----------------------------------------------------------------------------
+    # ---- stopping ----------------------------------------------------------------------------
 
     def retire(self, reason: str) -> None:
-        """See that the activation ends after its running turn; see `Host.retire`.
+        """End the activation after its running turn; see `Host.retire`.
 
-        A final reason takes the place of one after which the actor might be started again.
+        A final reason replaces a reason that allows a restart.
         """
         if self.is_going or (self.retiring is not None and reason in PASSING):
             return
         self.retiring = reason
         self._wake()
-        if self.task is None and not (self.side if reason in _UNHURRIED else self._holders()):
+        if self.task is None and not (self.side if reason in _GRACEFUL_REASONS else self._blocking_tasks()):
             self.start()
 
     def fail(self, error: BaseException) -> None:
-        """Fail the actor for something that is not its own turn's: its children have failed too often."""
+        """Fail the actor from outside its turns, because its children failed too often."""
         if self.retiring is None and self.fault is None:
             self.fault = error
             self.retiring = "failed"  # so that no further turn begins
-            if self.task is None and not self._holders():
+            if self.task is None and not self._blocking_tasks():
                 self.start()
 
     @property
     def is_going(self) -> bool:
-        """Whether it is to end for good; a spawned actor may come back from other ends."""
+        """Whether the activation is ending permanently, with no restart in this cell."""
         if self.spawn_state is None:
             return self.retiring not in (None, "failed")
         return self.retiring is not None and (self.spawn_state.is_over or self.retiring not in PASSING)
 
     def revive_at(self, when: float) -> None:
-        """Make the actor again at a monotonic time without waiting for a message: it has a life of its own."""
+        """Restart the actor at the monotonic time `when`, without waiting for a message."""
         self.not_before = when
         self._wake()
         if self.task is None:
@@ -668,14 +671,14 @@ class Cell(Mailbox):
         self.timers = None
 
     def cancel_turns(self) -> None:
-        """Cancel what still runs: the time to finish is over."""
+        """Cancel the running turns, including side turns."""
         if self.task is not None:
             self.task.cancel()
         for _, task, _, _ in (self.side or {}).values():
             task.cancel()
 
     async def end_tasks(self) -> None:
-        """End the turns beside and the tasks that handlers of this activation started."""
+        """Cancel and await the side turns and the tasks that this activation's handlers started."""
         tasks: list[asyncio.Task[Any]] = [task for _, task, _, _ in (self.side or {}).values()]
         tasks += tasks_by_cell(self.host).get(self, [])
         for task in tasks:
@@ -685,7 +688,7 @@ class Cell(Mailbox):
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing runs, waits, ticks or streams here."""
+        """Whether the cell has no running turn, queued message, timer or stream."""
         return self.task is None and not self.side and not self.queue and not self.timers
 
     @property
@@ -694,5 +697,5 @@ class Cell(Mailbox):
         return self.host.ref_to(self)
 
     def run_hook(self, message: Message, *args: Any) -> None:
-        """Run a hook as a told message: in turn, and its failure is the actor's."""
+        """Queue a hook like a told message. If it raises, the actor fails."""
         self.accept((message, args, None, None, 0, math.inf, (), None))

@@ -1,4 +1,4 @@
-"""The runtime as one actor sees it: what stands behind its `Context`."""
+"""The runtime's implementation of an actor's `Context`."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class ActivationContext:
-    """The `Activation` behind a context: passes on to the parts of the node that do it."""
+    """Implements `Activation` by delegating to the parts of the node."""
 
     __slots__ = ("_cell",)
 
     def __init__(self, cell: Cell) -> None:
-        """Stand before one activation."""
+        """Bind to the activation in `cell`."""
         self._cell = cell
 
     @property
@@ -85,18 +85,19 @@ class ActivationContext:
         return await self._cell.host.lifecycle.spawn(props, name, restart, on, self._cell)
 
     async def stop(self, ref: Any) -> None:
-        """Stop an actor; this one itself, and those above it, end after the running turn."""
+        """Stop an actor. This actor and its ancestors stop only after the running turn."""
         await self._permit()
         cell = self._cell
         if ref == cell.me:
             cell.retire("ended")
         elif cell.spawn_state is not None and is_ref(ref) and cell.key[1].startswith(f"{spawned_path(ref)}/"):
-            cell.host.background(cell.host.lifecycle.stop(ref))  # it waits for this very turn, as all above do
+            # awaiting would deadlock: an ancestor waits for this turn
+            cell.host.background(cell.host.lifecycle.stop(ref))
         else:
             await cell.host.lifecycle.stop(ref, by=cell)
 
     async def watch(self, ref: Any) -> None:
-        """Have `on_terminated` called when that actor has ended."""
+        """Call this actor's `on_terminated` when the actor of `ref` ends."""
         check_run(self._cell)
         await self._cell.host.lifecycle.watch_for(self._cell, ref)
 
@@ -108,29 +109,29 @@ class ActivationContext:
         return start_timer(self._cell, first, every, method, args)
 
     async def save(self) -> None:
-        """Refuse: there is no state."""
+        """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("save()")
 
     async def delete_state(self) -> None:
-        """Refuse: there is no state."""
+        """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("delete_state()")
 
     async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
-        """Refuse: there is no state to keep a reminder with."""
+        """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("remind()")
 
     async def forget(self, name: str) -> bool:
-        """Refuse: there is no state."""
+        """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("forget()")
 
     def _stateless(self, what: str) -> TypeError:
         return TypeError(f"context.{what} is for actors with a state: make {self._cell.name} a DurableActor[…]")
 
     async def _permit(self) -> None:
-        """Return when what an actor orders may leave this node.
+        """Wait until the node holds its lease, so that the actor may cause effects.
 
         Raises:
-            Unreachable: If its activation is over, or the node has lost its lease.
+            Unreachable: If the activation was fenced, or the node has lost its lease.
         """
         check_run(self._cell)
         await self._cell.host.lease_watch.permit()

@@ -1,7 +1,6 @@
-"""What waits in a mailbox, and where its answer goes.
+"""Envelopes, which carry messages through a mailbox, and sinks, which receive their replies.
 
-An envelope is a plain tuple: it is made once per message on the hot path, and a tuple costs a
-third of a slotted object (SPEED notes in docs/architecture.md).
+An envelope is a plain tuple: one is created per message, and a tuple costs a third of a slotted object.
 """
 
 from __future__ import annotations
@@ -16,13 +15,13 @@ if TYPE_CHECKING:
 
 
 class Sink(Protocol):
-    """Where the answers of a call go: a peer's link, or the caller on this node."""
+    """The destination of a call's replies: a peer's link, or a caller on this node."""
 
     peer: str
     """Id of the node that asked."""
 
     def reply(self, number: int, value: Any) -> None:
-        """Answer an ask; an answer that cannot travel becomes an error of certainty EXECUTED."""
+        """Answer an ask. A value that cannot be encoded becomes an error of certainty EXECUTED."""
         ...
 
     def fail(self, number: int, error: BaseException) -> None:
@@ -33,7 +32,7 @@ class Sink(Protocol):
         """Send one item of a stream.
 
         Raises:
-            CodecError: If the item cannot travel.
+            CodecError: If the item cannot be encoded.
         """
         ...
 
@@ -43,7 +42,7 @@ class Sink(Protocol):
 
 
 class ErrorSink(Sink, Protocol):
-    """A sink that also takes an error as it stands on the wire."""
+    """A sink that also accepts errors in their wire form."""
 
     def refuse(self, number: int, error: list[Any]) -> None:
         """Answer a call with an error."""
@@ -79,7 +78,7 @@ Envelope = tuple[Message, Any, "dict[str, Any] | None", "Sink | None", int, floa
 """One message on its way into a turn: (message, args, kwargs, sink, number, deadline, chain, trace).
 
 message
-    Which message.
+    The handler to call.
 args, kwargs
     Its arguments; kwargs is None for none.
 sink

@@ -1,8 +1,7 @@
-"""Tasks that handlers start: they end with their activation, so they must be found again.
+"""Finds the tasks that handlers have started, so that they can be cancelled with their activation.
 
-A task inherits the context of the code that created it, and with it the running turn. Nothing is
-hooked and no task factory is set, for the loop belongs to the application; the tasks of the loop
-are looked through when an activation goes.
+A task inherits its creator's context, which holds the current turn. The loop belongs to the application, so no task
+factory is installed. Instead, the loop's tasks are scanned when an activation ends.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def _context_of(task: asyncio.Task[Any]) -> contextvars.Context | None:
     if get_context is not None:
         context: contextvars.Context = get_context()
         return context
-    for held in gc.get_referents(task):  # on 3.11 only the collector sees it
+    for held in gc.get_referents(task):  # on 3.11 only the garbage collector exposes a task's context
         if isinstance(held, contextvars.Context):
             return held
     return None

@@ -1,12 +1,9 @@
-"""The host: the activations of one node, and which of them belong here.
+"""The host creates and removes the activations of one node.
 
-It makes cells, lets them go when they are idle, fail or belong elsewhere, and decides for each
-message that arrives without a cell whether to activate the actor or to forward the message to the
-owner. The owner of a keyed actor is a pure function of the view: the ring over the members that
-host its class (`owner`).
+It removes a cell when the actor is idle, ends or belongs to another node, and redelivers the messages left in its
+mailbox. The owner of a keyed actor is a pure function of the view; see `kinds`.
 
-What is decided elsewhere: which view is in force (discovery), how messages travel (link, router),
-how a spawned actor begins and ends (lives).
+Views come from `discovery`, messages from `links` and `routing`. Spawned actors are managed by `supervision`.
 """
 
 from __future__ import annotations
@@ -38,6 +35,7 @@ from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
 from .handler_tasks import tasks_by_cell
 from .idempotency import Remembered, make_room
+from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
 from .mailbox import Mailbox
 from .outcomes import cancel_call, stopped
@@ -48,10 +46,8 @@ from .streams import Outflow
 if TYPE_CHECKING:
     from .interfaces import Lifecycle, Router
 
-LATE = 0.02
-"""Seconds between two looks at actors that have something to do before their node may leave."""
-IDLE_CHUNK = 5000
-"""Cells that one step of the idle sweep looks at."""
+DRAIN_POLL_INTERVAL = 0.02
+"""Seconds between checks on actors that must empty their mailboxes before the node leaves."""
 
 
 class Host:
@@ -65,7 +61,7 @@ class Host:
         codec: Codec,
         dead: DeadLetters,
     ) -> None:
-        """Start empty and without a view; the node sets the loop, the gate, and the parts that are declared only."""
+        """Create an empty host. The node later sets the attributes that are only annotated here."""
         self.node_id = node_id
         self.loop: asyncio.AbstractEventLoop
         self.router = router
@@ -85,9 +81,9 @@ class Host:
         self.is_leaving = False
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.move_seconds = math.inf
-        """How long a turn may run on whose actor belongs elsewhere."""
+        """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.busy_seconds = UNREAD_SECONDS
-        """How long a peer's program may stand still; more than `NodeConfig.stuck_after`."""
+        """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
         self.kinds = kinds
         self.runners = Runners()
         self.inline_until = 0.0
@@ -99,15 +95,11 @@ class Host:
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
-        self._idle_sweep: asyncio.Task[None] | None = None
-        self._idle_pause = asyncio.Event()
-        """Ends the pause of the sweep for idle actors."""
-        self._idle_after = math.inf
-        """The shortest time for which the sweep is quick enough."""
+        self._idle_sweep = IdleSweep(self)
         self._background: dict[asyncio.Task[None], None] = {}
         self._is_drained = False
         self.ended: str | None = None
-        """Why nothing of the node's own is begun any more."""
+        """The reason why the node has ended; None until then."""
 
     # ---- the view --------------------------------------------------------------------------------
 
@@ -121,7 +113,7 @@ class Host:
         changed.set()
 
     def release_moved(self) -> None:
-        """Let the keyed actors go that belong elsewhere under the present view."""
+        """Retire the keyed actors that the current view assigns to other nodes."""
         tasks = tasks_by_cell(self)
         slow: list[Cell] = []
         for kind in list(self.kinds.by_name.values()):
@@ -129,39 +121,39 @@ class Host:
                 continue
             for cell in list(kind.cells.values()):
                 if cell.spawn_state is None and cell.retiring is None and not self.ownership.belongs_here(cell):
-                    self._retire_now(cell, "moved", tasks)
+                    self.retire_now(cell, "moved", tasks)
                     if cell.retiring is not None and kind.cells.get(cell.key) is cell:
                         slow.append(cell)
         me = self.kinds.members.get(self.node_id)
-        if slow and not (me is not None and me.leaving):  # then `drain` keeps the time
-            self.loop.call_later(self.move_seconds, self._cut_short, slow)
+        if slow and not (me is not None and me.leaving):  # on a leaving node `drain` enforces the timeout
+            self.loop.call_later(self.move_seconds, self._cancel_overdue, slow)
 
     def release_spawned(self) -> None:
-        """Let spawned actors go on elsewhere: this node's credential has ended, and soon nobody reaches them here."""
+        """Move spawned actors to other nodes: this node's credential has ended, so it will soon be unreachable."""
         tasks = tasks_by_cell(self)
         for cell in list(self.cells()):
             goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.is_going
             if goes_on and not self.lifecycle.stops_with_its_parent(cell):
-                self._retire_now(cell, "leaving", tasks)
+                self.retire_now(cell, "leaving", tasks)
 
-    def _cut_short(self, cells: list[Cell]) -> None:
-        """Cancel the turns of activations that had to go: the time to finish is over."""
+    def _cancel_overdue(self, cells: list[Cell]) -> None:
+        """Cancel the turns of moving activations that did not finish within `move_seconds`."""
         for cell in cells:
             if cell.kind.cells.get(cell.key) is cell:
                 cell.cancel_turns()
 
     def patience_with(self, peer: str) -> float:
-        """Return how long a peer may stand still in the middle of a message: a member, or the gateway of a client."""
+        """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
         return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
 
     # ---- activating and delivering ----------------------------------------------------------------
 
     def activate(self, kind: Kind, key: Any) -> Cell:
-        """Make the cell of a keyed actor that belongs here.
+        """Create the cell of a keyed actor that this node owns.
 
         Raises:
-            ActorStopped: For a spawned actor that has ended.
-            Unreachable: If this process cannot make one.
+            ActorStopped: If the key names a spawned actor, which has ended.
+            Unreachable: If this process cannot instantiate the class.
         """
         if is_spawned(key):
             raise ActorStopped(
@@ -179,30 +171,23 @@ class Host:
                 node=self.node_id,
             )
         idle_after = kind.actor.options.idle_after
-        if idle_after is not None and idle_after < self._idle_after:
-            self._look_for_idle(idle_after)
+        if idle_after is not None and idle_after < self._idle_sweep.shortest_timeout:
+            self._idle_sweep.reschedule(idle_after)
         return self.make_cell(kind, key)
 
-    def _look_for_idle(self, idle_after: float) -> None:
-        """See that idle actors are looked for as often as a class needs of which none was here."""
-        self._idle_after = idle_after
-        self._idle_pause.set()
-        if self._idle_sweep is None:
-            self._idle_sweep = self.loop.create_task(self._sweep_idle(), context=contextvars.Context())
-
     def make_cell(self, kind: Kind, key: Any) -> Cell:
-        """Make the cell of an actor whose class is here."""
+        """Create and register the cell of an actor whose class is imported."""
         cell = kind.cells[key] = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
         self.activations += 1
         return cell
 
     def next_epoch(self, number: int) -> int:
-        """Return the next fencing token: a view's number, by default the present one's; then a count of this node."""
+        """Return the next fencing token: view `number` (0 for the current view) above a 32-bit local counter."""
         self._epochs += 1
         return ((number or self.view_number) << 32) | self._epochs
 
     def deliver(self, kind: Kind, key: Any, envelope: Envelope, once: str | None) -> None:
-        """Deliver a call of this node to an actor that belongs here."""
+        """Deliver a local call to an actor that this node owns."""
         cell = kind.cells.get(key)
         if cell is None:
             cell = self.activate(kind, key)
@@ -211,9 +196,9 @@ class Host:
             cell.accept_local(admitted)
 
     def open_window(self, now: float) -> bool:
-        """Begin the time in this tick of the loop in which turns may begin at once; False if it is over.
+        """Open this loop iteration's window for inline turns; return False if it was already used.
 
-        A caller in a tight loop whose every turn ends at once would never let the loop go on.
+        Without the limit, a caller whose turns all finish inline would never yield to the loop.
         """
         if self._window_open:
             return False
@@ -227,10 +212,10 @@ class Host:
         self.inline_until = 0.0
 
     def admit(self, cell: Cell, envelope: Envelope, once: str | None) -> Envelope | None:
-        """Apply what few messages have: a chain that may come back here, an idempotency key.
+        """Check a message for a call cycle, and apply its idempotency key `once`.
 
         Returns:
-            The envelope to put into the mailbox; None if the message has been dealt with.
+            The envelope to queue; None if the message has been handled here.
         """
         if envelope[6] and enter(cell, envelope):
             return None
@@ -241,7 +226,7 @@ class Host:
         if cell.remembered is None:
             cell.remembered = {}
         place = (message.name, once)
-        # What they were is not needed to tell a retry from a mistake, and a client's may be large.
+        # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
         arguments = hashlib.sha256(self.codec.pack([list(args), kwargs or {}])).digest()
         known = cell.remembered.get(place)
         if known is not None and known.expires > monotonic():
@@ -254,10 +239,10 @@ class Host:
         return (message, args, kwargs, first, number, deadline, chain, trace)
 
     async def wait_for_view(self, seconds: float) -> None:
-        """Return with the next view, or after `seconds`.
+        """Wait for the next view, for at most `seconds`.
 
         Raises:
-            NodeStopped: If the node has ended: whoever asks until somebody answers asks no more.
+            NodeStopped: If the node has ended. This terminates retry loops.
         """
         changed = self._view_changed
         if self.ended is None:
@@ -268,13 +253,13 @@ class Host:
             raise NodeStopped(self.ended, certainty=NOT_SENT, node=self.node_id)
 
     async def hosted(self, kind: Kind) -> None:
-        """Return when somebody hosts a class that was imported just now, or none is going to; see `Kinds.is_coming`."""
+        """Wait until a member hosts a newly imported class, or none is going to; see `Kinds.is_coming`."""
         end = monotonic() + self.router.ask_timeout
         while self.kinds.is_coming(kind) and (left := end - monotonic()) > 0:
             await self.wait_for_view(left)
 
     def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run something of the node's own beside the turns; it ends with the node."""
+        """Start a background task that is cancelled when the node stops."""
         task = self.loop.create_task(work, context=contextvars.Context())
         self._background[task] = None
         task.add_done_callback(self._background_over)
@@ -300,7 +285,7 @@ class Host:
             outflow.pull(count)
 
     def stop_stream(self, sink: Sink, number: int) -> None:
-        """End a stream whose reader has been told that it gets no more."""
+        """Cancel a stream whose reader has already been notified of its end."""
         outflow = self.outflows.get((sink, number))
         if outflow is not None:
             cancel_call(outflow.cell, sink, number, expired=False)
@@ -311,24 +296,24 @@ class Host:
             if reader == sink:
                 cancel_call(outflow.cell, sink, number, expired=False)
 
-    # ---- failing, ending, going away -----------------------------------------------------------------
+    # ---- failure and shutdown --------------------------------------------------------------------
 
     def started(self, cell: Cell) -> None:
-        """Note that an actor has been made; a supervisor is up once its children are."""
+        """Report that a spawned actor has started. A supervisor is reported later, once its children have."""
         if cell.spawn_state is not None and not cell.kind.supervises:
             self.lifecycle.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:
-        """An actor could not be made: whoever waits is told why, and the next try waits.
+        """Log that an actor could not start, fail the waiting calls, and mark the cell for `recover`.
 
         Returns:
-            What makes the error for one message.
+            A function that builds the error for one message.
         """
         self.log.error("actor could not be started", actor=cell.name, exc_info=error)
 
         def refusal(envelope: Envelope) -> RingcastError:
             if isinstance(error, StoreError):
-                return error  # it says what is wrong with the actor's state
+                return error  # it already explains the problem with the actor's state
             failure = ActorStopped(
                 f"{cell.name} could not be started: {type(error).__name__}: {error}; the log of its node has the "
                 f"traceback, and calls after a pause try again",
@@ -345,17 +330,17 @@ class Host:
         return refusal
 
     def failed(self, cell: Cell, error: BaseException, envelope: Envelope) -> None:
-        """A turn failed its actor; `recover` follows once the turn is over."""
+        """Log that a turn failed its actor, and mark the cell so that `recover` runs after the turn."""
         trace = self.router.trace_of((cell, cell.turn, envelope))
         self.log.error("actor failed", actor=cell.name, trace=trace, method=envelope[0].name, exc_info=error)
         cell.fault = error
 
     async def recover(self, cell: Cell) -> None:
-        """End a failed activation; when the next begins is the backoff's, or the supervisor's, to say."""
+        """End a failed activation. A keyed actor restarts after a backoff, a spawned one as its supervisor decides."""
         fault = cell.fault
         if cell.retiring == "failed":
             cell.retiring = None
-        await self._wind_up(cell, "failed")
+        await self._deactivate(cell, "failed")
         options = cell.kind.actor.options.supervision
         now = monotonic()
         if now - cell.not_before > options.within:
@@ -364,15 +349,15 @@ class Host:
         if cell.spawn_state is None:
             cell.not_before = now + options.backoff.delay(cell.failures, self.rng)
             if cell.retiring is None and self.kinds.owner_or_none(cell.kind, cell.key) != self.node_id:
-                cell.retire("moved")  # the view changed while its failure was on the way
+                cell.retire("moved")  # the view changed while the failure was being handled
         elif cell.retiring in (None, "ended"):
             cell.retiring = None
             self.lifecycle.is_down(cell, "failed", f"{type(fault).__name__}: {fault}")
 
-    def _retire_now(self, cell: Cell, reason: str, tasks: Container[Cell]) -> None:
-        """Let an activation go; at once, if nothing runs and nothing needs to be awaited.
+    def retire_now(self, cell: Cell, reason: str, tasks: Container[Cell]) -> None:
+        """Retire an activation, synchronously if nothing is running and nothing must be awaited.
 
-        `tasks` are the activations with tasks of their own: many go together, one look serves all.
+        `tasks` holds the cells whose handlers started tasks. It is passed in so that one scan serves many cells.
         """
         if (
             cell.task is None
@@ -390,8 +375,8 @@ class Host:
 
     async def retire(self, cell: Cell) -> None:
         """End an activation whose turns are over (called by the cell itself)."""
-        await self._wind_up(cell, cell.retiring or "stopped")
-        reason = cell.retiring or "stopped"  # a stop for good may have come meanwhile
+        await self._deactivate(cell, cell.retiring or "stopped")
+        reason = cell.retiring or "stopped"  # a permanent stop may have been requested meanwhile
         if cell.spawn_state is None or cell.is_going or cell.spawn_state.is_over:
             await self._release(cell, reason)
             return
@@ -401,8 +386,8 @@ class Host:
         if cell.task is None:
             cell.start()
 
-    async def _wind_up(self, cell: Cell, reason: str) -> None:
-        """Stop children, run `on_stop`, end timers and tasks: the activation is over, the cell is not."""
+    async def _deactivate(self, cell: Cell, reason: str) -> None:
+        """Stop children, run `on_stop`, and cancel timers and tasks. The cell stays registered."""
         cell.cancel_timers()
         await self.lifecycle.close(cell, reason)
         actor = cell.actor
@@ -419,16 +404,16 @@ class Host:
         cell.remembered = None
 
     async def _release(self, cell: Cell, reason: str) -> None:
-        await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # who was kept until now
+        await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # children kept for a restart
         cell.task = None
         if cell.retiring == FENCED:
-            return  # it was removed at once
+            return  # `fence` has already removed the cell
         self._remove(cell, reason)
         if cell.spawn_state is not None:
             self.lifecycle.released(cell, reason)
 
     def _remove(self, cell: Cell, reason: str) -> None:
-        """Forget a cell, and see where what still waits in it belongs."""
+        """Unregister a cell, and redeliver or fail the messages left in its mailbox."""
         cells = cell.kind.cells
         if cells.get(cell.key) is cell:
             del cells[cell.key]
@@ -448,7 +433,7 @@ class Host:
         self.note_retired()
 
     def redeliver(self, kind: Kind, key: Any, envelope: Envelope) -> None:
-        """Deliver what waited in an activation that is gone: here again, or at the new owner."""
+        """Deliver a message of a removed cell to a new activation, here or on the new owner."""
         try:
             if self.kinds.owner(kind, key, None) == self.node_id and self.router.stopped is None:
                 if self._is_drained:
@@ -458,34 +443,37 @@ class Host:
             else:
                 self.forward(kind, key, envelope, 0)
         except CallError as error:
-            if envelope[3] is not None:
-                envelope[3].fail(envelope[4], error)
-            else:
-                self.dead.add(display(kind.name, key), envelope[0].name, str(error))
-        except Exception as error:  # one message must not keep those behind it here, nor the key
-            self.log.exception("a message could not be handed over", actor=display(kind.name, key))
-            what = f"{display(kind.name, key)}.{envelope[0].name} was lost when the actor moved: {error!r:.1000}"
-            if envelope[3] is not None:
-                envelope[3].fail(envelope[4], CallError(what, actor=display(kind.name, key), method=envelope[0].name))
-            else:
-                self.dead.add(display(kind.name, key), envelope[0].name, what)
+            self._fail_undelivered(display(kind.name, key), envelope, error, str(error))
+        except Exception as error:  # one bad message must not block later ones, or the handover
+            actor, method = display(kind.name, key), envelope[0].name
+            self.log.exception("a message could not be handed over", actor=actor)
+            reason = f"{actor}.{method} was lost when the actor moved: {error!r:.1000}"
+            self._fail_undelivered(actor, envelope, CallError(reason, actor=actor, method=method), reason)
+
+    def _fail_undelivered(self, actor: str, envelope: Envelope, error: CallError, reason: str) -> None:
+        """Fail an ask with `error`, or record a tell as a dead letter with `reason`."""
+        message, _, _, sink, number, *_ = envelope
+        if sink is not None:
+            sink.fail(number, error)
+        else:
+            self.dead.add(actor, message.name, reason)
 
     def _not_begun(self, actor: str, envelope: Envelope) -> NodeStopped:
-        """Return what a caller gets whose message no node can take any more."""
+        """Return the error for a message that no remaining node can take."""
         method = envelope[0].name
         what = f"{actor}.{method} was not begun: node {self.node_id} leaves, and no other can run it"
         return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=self.node_id)
 
     def fence(self) -> None:
-        """End all activations at once, for others may have begun them anew: this run of the node is over.
+        """End all activations immediately, because other nodes may already have reactivated them.
 
-        Who waits for a running turn is told that it may have been executed; what a turn still says from now on
-        is not done. Messages that wait stay here until a view says where they belong.
+        Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages
+        stay on this node until a view names their owner.
         """
         tasks = tasks_by_cell(self)
         cells = list(self.cells())
         for cell in cells:
-            cell.children = None  # those here end, too, and those on other nodes see that this one is lost
+            cell.children = None  # local children are fenced too; remote ones see that this node is lost
         for cell in cells:
             was_going = cell.retiring is not None
             running = [envelope for envelope, *_ in (cell.side or {}).values()]
@@ -501,23 +489,23 @@ class Host:
             if cell.spawn_state is not None:
                 self.lifecycle.released(cell, FENCED)
             if cell.task is not None or cell.side:
-                if not was_going:  # else it is about to end
+                if not was_going:  # a retiring cell is about to end anyway
                     cell.cancel_turns()
             elif cell in tasks or (cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop):
                 self.background(self.retire(cell))
         self.ownership.fenced()
 
     async def drain(self, seconds: float) -> None:
-        """Wait until all activations are gone, then cancel what still runs."""
+        """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""
         end = monotonic() + seconds
         while True:
             self.lifecycle.refuse_spawns()
-            is_awaited = self._let_go()
+            is_awaited = self._retire_all()
             left = end - monotonic()
             if left <= 0 or not any(True for _ in self.cells()):
                 break
             try:
-                async with asyncio.timeout(min(left, LATE if is_awaited else 0.5)):
+                async with asyncio.timeout(min(left, DRAIN_POLL_INTERVAL if is_awaited else 0.5)):
                     await self.next_retired()
             except TimeoutError:
                 continue
@@ -531,11 +519,10 @@ class Host:
                 break
             await asyncio.sleep(0.02)
 
-    def _let_go(self) -> bool:
-        """Let activations go, for the node leaves; return whether some have to be looked at again soon.
+    def _retire_all(self) -> bool:
+        """Retire activations because the node is leaving; return whether some must be checked again soon.
 
-        Where nobody could take the messages that wait for an actor, it answers them first. So does one that
-        is called from here meanwhile.
+        If no other member can take over, an actor first handles its queued messages, including new local calls.
         """
         going = [cell for cell in self.cells() if not cell.is_going]
         if not going:
@@ -548,18 +535,18 @@ class Host:
                 if cell.pause is None:
                     is_awaited = True
                     continue
-                cell.refuse_rest(partial(self._not_begun, cell.name))  # it has failed, and would be made again later
+                cell.refuse_rest(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
             if tasks is None:
                 tasks = tasks_by_cell(self)
-            self._retire_now(cell, "leaving", tasks)
+            self.retire_now(cell, "leaving", tasks)
         return is_awaited
 
     def note_retired(self) -> None:
-        """An activation has gone, or is over and its cell is kept."""
+        """Wake the callers of `next_retired`: an activation has ended, though its cell may remain."""
         self._retired.set()
 
     async def next_retired(self) -> None:
-        """Wait until some activation has gone."""
+        """Wait until the next activation ends."""
         self._retired.clear()
         await self._retired.wait()
 
@@ -567,31 +554,6 @@ class Host:
         """Yield every activation of this node."""
         for kind in list(self.kinds.by_name.values()):
             yield from list(kind.cells.values())
-
-    async def _sweep_idle(self) -> None:
-        """Deactivate keyed actors that have had nothing to do for long, a chunk at a time."""
-        while True:
-            shortest = 30.0
-            self._idle_pause.clear()
-            self._idle_after = math.inf  # who comes meanwhile may have been passed by
-            for kind in list(self.kinds.by_name.values()):
-                idle_after = kind.actor.options.idle_after if kind.is_here else None
-                if idle_after is None or not kind.cells:
-                    continue
-                shortest = min(shortest, idle_after / 4)
-                tasks = tasks_by_cell(self)
-                for count, cell in enumerate(list(kind.cells.values())):
-                    has_rested = cell.last_used + idle_after < monotonic()
-                    if has_rested and cell.is_idle and cell.spawn_state is None and cell.retiring is None:
-                        self._retire_now(cell, "idle", tasks)
-                    if count % IDLE_CHUNK == IDLE_CHUNK - 1:
-                        await asyncio.sleep(0)
-                        tasks = tasks_by_cell(self)
-            if not self._idle_pause.is_set():
-                self._idle_after = 4 * shortest
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(shortest, 0.02)):
-                    await self._idle_pause.wait()
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
@@ -604,16 +566,16 @@ class Host:
         }
 
     def end(self, why: str) -> None:
-        """Begin nothing of the node's own any more; who waits for others waits no longer."""
+        """Mark the node as ended, which makes `wait_for_view` raise."""
         self.ended = why
         self._view_changed.set()
 
     async def stop_background(self) -> None:
         """End the host's own tasks."""
-        await asyncio.sleep(0)  # what was begun just now must begin before it is ended: it may hold a socket
+        await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
         tasks = [task for task in self._background if task is not asyncio.current_task()]
-        if self._idle_sweep is not None:
-            tasks.append(self._idle_sweep)
+        if self._idle_sweep.task is not None:
+            tasks.append(self._idle_sweep.task)
         self.runners.close()
         tasks.extend(task for task in self.runners.tasks if task is not asyncio.current_task())
         for task in tasks:
@@ -627,7 +589,7 @@ class Host:
         self.dead.add(cell.name, envelope[0].name, reason)
 
     def lost(self, cell: Cell, envelope: Envelope, why: str) -> CallError:
-        """Return what a caller gets whose running turn was ended."""
+        """Return the error for a caller whose running turn was aborted."""
         return Unreachable(
             f"{cell.name}.{envelope[0].name} {why}; ask again if it may run twice",
             actor=cell.name,

@@ -1,13 +1,11 @@
-"""Idempotency keys: a retry of a call gets the first reply, and the handler does not run again.
+"""Idempotency keys: a retried call gets the first reply, and the handler does not run again.
 
-Remembered per activation (a durable actor remembers with its state). The first call runs with a
-`Remembered` as its sink; duplicates that arrive meanwhile wait for it. Exceptions are not
-remembered. There is an end to what an activation remembers: of more than `REMEMBERED_MAX` replies the
-oldest is forgotten.
+Each activation caches its last `REMEMBERED_MAX` replies; a durable actor also stores them with its state. The first
+call runs with a `Remembered` as its sink, and duplicates that arrive meanwhile wait for it. Exceptions are not cached.
 
-Clients choose keys, too, and which actors to send them to. What is remembered for them is kept as it was sent,
-sealed, and counted in bytes for each credential: of more than `CLIENT_BYTES_MAX` on one node the oldest is
-forgotten, whichever actor's it is. So no client makes a node forget what it remembers for another one's.
+Clients choose both keys and actors, so their replies have a second limit. These replies are cached in encoded form and
+counted in bytes per credential and node. Above `CLIENT_BYTES_MAX` that credential's oldest reply is evicted, whichever
+actor holds it. So one client cannot use up the bytes of another.
 """
 
 from __future__ import annotations
@@ -30,23 +28,23 @@ REMEMBERED_MAX = 4096
 CLIENT_BYTES_MAX = 16 << 20
 """Bytes of replies that one node remembers for the clients of one credential; the latest is kept in any case."""
 
-_AROUND = 1000
-"""Bytes that a reply takes beside its own: its key, and what stands for it."""
+_ENTRY_OVERHEAD = 1000
+"""Estimated bytes of overhead per cached reply: its key and its bookkeeping."""
 
 
 class _Sealed(bytes):
-    """A reply to a client as it travels."""
+    """An encoded reply to a client."""
 
 
-class _Kept:
-    """The replies that one node remembers for clients of one name, the oldest first."""
+class _ClientReplies:
+    """The replies that one node caches for one credential, oldest first."""
 
     def __init__(self) -> None:
         self._size = 0
         self._sizes: dict[ref[Remembered], int] = {}
 
     def add(self, one: Remembered, size: int) -> None:
-        """Count one, and have the oldest forgotten as long as they are too many bytes."""
+        """Count a reply, and evict the oldest replies while the total exceeds the limit."""
         self._sizes[ref(one, self._remove)] = size
         self._size += size
         while self._size > CLIENT_BYTES_MAX and len(self._sizes) > 1:
@@ -56,16 +54,16 @@ class _Kept:
             self._remove(oldest)
 
     def _remove(self, one: ref[Remembered]) -> None:
-        """Count one no more: it was forgotten, or its activation has ended."""
+        """Stop counting a reply that was evicted, or whose activation has ended."""
         self._size -= self._sizes.pop(one, 0)
 
 
-_of_clients: WeakKeyDictionary[Sealer, dict[str, _Kept]] = WeakKeyDictionary()
-"""By node, which each has its own seals, and by the credential's name."""
+_of_clients: WeakKeyDictionary[Sealer, dict[str, _ClientReplies]] = WeakKeyDictionary()
+"""The cached replies by node (each node has its own sealer), then by credential name."""
 
 
 class Remembered:
-    """The one run of a call with an idempotency key; a `Sink` for its answer."""
+    """The single execution of a call with an idempotency key, and the `Sink` for its reply."""
 
     __slots__ = (
         "__weakref__",
@@ -90,18 +88,18 @@ class Remembered:
         keep: Callable[[Any], Any],
         forget: Callable[[], object],
     ) -> None:
-        """Run for the first caller, a digest of whose arguments is kept to tell a retry from a mistake.
+        """Register the first caller.
 
         Args:
             key: The idempotency key.
-            arguments: The digest of the first caller's.
-            sink: Where the first caller's answer goes.
-            number: The first caller's call.
-            keep: Returns a copy of the reply, which the actor cannot change afterwards.
-            forget: Removes the key.
+            arguments: The digest of the call's arguments, which tells a retry from a reused key.
+            sink: The first caller's sink.
+            number: The first caller's call number.
+            keep: Copies the reply, so that the actor cannot change it afterwards.
+            forget: Removes the key from the cache.
         """
         self.key = key
-        self.arguments = _as_they_came(arguments, sink)
+        self.arguments = _arguments_digest(arguments, sink)
         self.peer = sink.peer
         self.is_done = False
         self.expires = monotonic() + KEEP
@@ -113,7 +111,7 @@ class Remembered:
 
     def join(self, arguments: bytes, sink: Sink, number: int, actor: str, method: str) -> None:
         """Answer a duplicate from memory, or have it wait for the first."""
-        if _as_they_came(arguments, sink) != self.arguments:
+        if _arguments_digest(arguments, sink) != self.arguments:
             what = f"{actor}.{method}: this idempotency key was used with other arguments; take a new key"
             sink.fail(number, CallError(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
@@ -123,30 +121,30 @@ class Remembered:
 
     @property
     def first(self) -> Sink | None:
-        """Who asked first, and has the handler run; None once it is done."""
+        """The sink of the first caller; None once the call has finished."""
         return self._waiting[0][0] if self._waiting else None
 
     def waiting(self) -> list[tuple[Sink, int]]:
-        """Return who waits for the answer, and under which number."""
+        """Return the sink and call number of each waiting caller."""
         return [one for one in self._waiting if one not in self._dismissed]
 
     def dismiss(self, sink: Sink, number: int) -> None:
-        """Give no answer to one who waits; it stays known who has asked first."""
+        """Exclude a waiting caller from the reply. `first` is not affected."""
         self._dismissed.append((sink, number))
 
     def reply(self, number: int, value: Any) -> None:
-        """Remember the reply, and answer all who wait for it."""
+        """Cache the reply and send it to all waiting callers."""
         self.is_done = True
         first = self.first
         try:
             if isinstance(first, ClientSink):
                 self._value = value = _Sealed(first.seals.seal(value))
                 names = _of_clients.setdefault(first.seals, {})
-                names.setdefault(first.caller.name, _Kept()).add(self, len(value) + _AROUND)
+                names.setdefault(first.caller.name, _ClientReplies()).add(self, len(value) + _ENTRY_OVERHEAD)
             else:
                 self._value = self._keep(value)
         except CodecError:
-            self.forget()  # it cannot travel, as those who wait for it are told below
+            self.forget()  # the reply cannot be encoded; each sink reports that below
         waiting, self._waiting = self.waiting(), []
         for sink, waiter in waiting:
             self._answer(sink, waiter, value)
@@ -156,27 +154,27 @@ class Remembered:
             sink.reply(number, value)
         elif isinstance(sink, ClientSink):
             sink.inner.reply(number, bytes(value))
-        else:  # a key that begins as those of clients do
+        else:  # a member used a key with the prefix of client keys
             sink.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Forget the key, and give the error to all who wait."""
+        """Remove the key and send the error to all waiting callers."""
         self.forget()
         waiting, self._waiting = self.waiting(), []
         for sink, waiter in waiting:
             sink.fail(waiter, error)
 
     def item(self, number: int, value: Any) -> None:
-        """Refuse: a stream has no one reply to remember."""
+        """Raise `AssertionError`: streams cannot have idempotency keys."""
         raise AssertionError("a stream takes no idempotency key")
 
     def end(self, number: int) -> None:
-        """Refuse: see `item`."""
+        """Raise `AssertionError`: streams cannot have idempotency keys."""
         raise AssertionError("a stream takes no idempotency key")
 
 
 def make_room(remembered: dict[tuple[str, str], Remembered]) -> None:
-    """Forget the oldest replies, so that one more may be remembered; calls that still run are kept."""
+    """Evict the oldest replies to make room for one more. Running calls are kept."""
     while len(remembered) >= REMEMBERED_MAX:
         oldest = next((place for place, one in remembered.items() if one.is_done), None)
         if oldest is None:
@@ -184,6 +182,6 @@ def make_room(remembered: dict[tuple[str, str], Remembered]) -> None:
         del remembered[oldest]
 
 
-def _as_they_came(arguments: bytes, sink: Sink) -> bytes:
-    """Return the digest that tells a retry from a mistake: a client's is of what it has sent."""
+def _arguments_digest(arguments: bytes, sink: Sink) -> bytes:
+    """Return the digest of a call's arguments; for a client, the digest of the bytes that it sent."""
     return sink.arguments or arguments if isinstance(sink, ClientSink) else arguments

@@ -1,4 +1,4 @@
-"""The interfaces through which activations reach the floors above: routing, supervision and durable state."""
+"""The interfaces through which activations use the layers above: routing, supervision and durable state."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Transaction(Protocol):
     turn: Turn
 
     def keep(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
-        """Keep an effect until the save."""
+        """Defer an effect until the turn is saved."""
         ...
 
     def timer(
@@ -74,7 +74,7 @@ class Children(Protocol):
         ...
 
     def reopen(self) -> None:
-        """Begin anew with the children that `close` has kept; the past does not count."""
+        """Resume supervising the children that `close` kept, with an empty failure history."""
         ...
 
 

@@ -1,8 +1,9 @@
-"""The actor classes that a node knows, and where their actors belong.
+"""The actor classes that a node knows, and the owners of their actors.
 
-A class may be known by its name only: a peer spoke of it, and this process has not imported it.
-The owner of a keyed actor is a pure function of the view (`groups`): the ring over the members that host
-its class and match its placement. Classes that the same members host share a ring.
+A class is known by name only if a peer has referred to it and this process has not imported it.
+
+The owner of a keyed actor is a pure function of the view (`discovery.partitions.groups`): the ring over the members
+that host its class and match its placement. Classes with the same hosts share a ring.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ if TYPE_CHECKING:
     from .cell import Cell
 
 KINDS_MAX = 65_536
-"""Classes that a node knows, by name only or not: peers must not fill its memory with names."""
+"""Maximum number of known classes, so that peers cannot fill a node's memory with names."""
 
 LOOK_AGAIN = 0.05
-"""Seconds until a class that is not here is looked for again among those that are: a walk over all of them."""
+"""Minimum seconds between searches for a missing class. Each search scans all imported actor classes."""
 
 
 class Kind:
@@ -40,15 +41,15 @@ class Kind:
 
     __slots__ = (
         "actor",
-        "begins_plainly",
         "bound",
+        "can_start_inline",
         "cells",
         "group",
         "hooks",
         "is_alone",
+        "is_bulk_counted",
         "is_durable",
         "is_here",
-        "is_pledged",
         "looked_for_until",
         "name",
         "owners",
@@ -59,16 +60,16 @@ class Kind:
     )
 
     def __init__(self, name: str, actor: ActorType | None) -> None:
-        """Know the class by name, and by its type if this process has it."""
+        """Create the record of a class. `actor` is None if this process has not imported it."""
         self.cells: dict[Any, Cell] = {}
         self.looked_for_until = 0.0
-        """When to look again whether the class has been imported, if it is not here; monotonic seconds."""
+        """Monotonic time before which a missing class is not searched for again."""
         self.share: Share | None = None
-        """What of it may run here, once this node owned some of it; see `Ownership`."""
+        """This node's partitions of the class; None until it has owned any. See `Ownership`."""
         self.why_not_here = "has not imported its class"
-        """What errors say of this node if the class is not here."""
-        self.is_pledged = False
-        """Whether every partition of the share counts one activation that stands for any number; see `Ownership`."""
+        """The explanation that errors give when the class is missing."""
+        self.is_bulk_counted = False
+        """Whether one count on every partition covers all activations of the class; see `ownership`."""
         self._know(name, actor)
 
     def _know(self, name: str, actor: ActorType | None) -> None:
@@ -77,17 +78,17 @@ class Kind:
         self.is_here = actor is not None
         self.bound = actor.options.mailbox if actor is not None else 0
         self.group: str | None = name
-        """Under which name the class has its share; None for one that each node has for itself."""
+        """The name of the class's partition group; None if each node runs its own actors of the class."""
         self.owners: tuple[str, ...] = ()
         self.is_alone = False
-        """Whether one member only hosts the class: then no key needs to be hashed."""
+        """Whether a single member hosts the class, so that keys need no hashing."""
         self.version = 0
         self.hooks: dict[str, Message] = {}
         self.supervises = actor is not None and issubclass(actor.cls, Supervisor)
         """Whether its actors declare children."""
         self.is_durable = actor is not None and actor.cls.__is_durable__
         """Whether its actors' state is stored."""
-        self.begins_plainly = (
+        self.can_start_inline = (
             actor is not None and actor.cls.on_start is Actor.on_start and not self.supervises and not self.is_durable
         )
         if actor is not None:
@@ -98,12 +99,12 @@ class Kind:
                 )
 
     def replace(self, actor: ActorType) -> None:
-        """Take the class, known by name until now, or a newer one of that name (a reloaded module)."""
+        """Set the class, after it was first imported or its module was reloaded."""
         self._know(actor.name, actor)
 
     @property
     def any_message(self) -> Message:
-        """Some message of the class: it stands for the class in a GRANT."""
+        """An arbitrary message of the class, which identifies the class in a GRANT frame."""
         return next(iter(self.actor.messages.values()))
 
     def message(self, name: str) -> Message | None:
@@ -115,21 +116,21 @@ class Kinds:
     """The actor classes of one node, under the present view."""
 
     def __init__(self, node_id: str, caller: Caller, allow_pickle: bool, groups: Groups | None = None) -> None:
-        """Know no class and no view; refs that are made here are bound to `caller`."""
+        """Start with no classes and no view. Refs created here are bound to `caller`."""
         self.groups = groups if groups is not None else Groups()
         self.by_name: dict[str, Kind] = {}
         self.view: View | None = None
         self.members: dict[str, Member] = {}
         self.version = 0
-        """Grows with each view."""
+        """Incremented with each view."""
         self._node_id = node_id
         self._caller = caller
         self._allow_pickle = allow_pickle
         self.is_wanted: Callable[[ActorType], bool] = lambda actor: False
-        """Whether this node means to host a class, also before a view says so; set by the node."""
+        """Returns whether this node intends to host a class, even before a view lists it. Set by the node."""
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._keyed: dict[type[Any], Kind] = {}
-        """By class: the record of those that refs by key were made of, so long as it is that class's."""
+        """Cache of the classes that `ref` has validated."""
 
     # ---- classes and refs ------------------------------------------------------------------------
 
@@ -143,21 +144,21 @@ class Kinds:
                 return self.of(actor)
         if kind is None:
             if len(self.by_name) >= KINDS_MAX:
-                raise CodecError(f"a peer speaks of more than {KINDS_MAX} classes; {name!r:.100} is one too many")
+                raise CodecError(f"peers have referred to more than {KINDS_MAX} classes; {name!r:.100} is one too many")
             kind = self.by_name[name] = Kind(name, None)
         kind.looked_for_until = monotonic() + LOOK_AGAIN
         return kind
 
     def ref_from_wire(self, parts: list[Any]) -> ActorRef:
-        """Return the ref that came over the wire.
+        """Decode a ref received from a peer.
 
         Raises:
-            CodecError: If it cannot be one.
-            TypeError: If its key cannot be one.
+            CodecError: If the ref is malformed.
+            TypeError: If its key is invalid.
         """
         name, key, node = parts
         if not (isinstance(name, str) and len(name) <= NAME_MAX and (node is None or isinstance(node, str))):
-            raise CodecError("a reference came that is none")
+            raise CodecError("received a malformed actor reference")
         if not is_spawned(key):
             check_key(key)
         return self.ref_by_name(name, key, node)
@@ -172,7 +173,7 @@ class Kinds:
         return kind
 
     def learn(self, name: str, blob: bytes | None) -> Kind:
-        """Return the record of a class that a peer speaks of, loading it if it came by value."""
+        """Return the record of a class that a peer refers to, loading the class if it was sent by value."""
         kind = self.named(name)
         if blob is not None and not kind.is_here and self._allow_pickle:
             try:
@@ -183,26 +184,26 @@ class Kinds:
         return kind
 
     def is_known(self, name: str) -> bool:
-        """Return whether a class is in this process or hosted by a member: what clients may speak of."""
+        """Return whether a class is imported here or hosted by a member. Clients may refer only to these."""
         kind = self.by_name.get(name)
         return (kind is not None and kind.is_here) or any(name in member.hosts for member in self.members.values())
 
     def known_ref(self, name: object, key: object, node: object) -> ActorRef:
-        """Return the ref that a client sent; nothing is remembered for names that it made up.
+        """Decode a ref received from a client. Unknown class names are not recorded.
 
         Raises:
-            CodecError: If it cannot be one.
+            CodecError: If the ref is malformed or its class is unknown.
         """
         if not isinstance(name, str) or not (node is None or isinstance(node, str)) or not self.is_known(name):
             raise CodecError(f"a client sent a reference to an actor of class {name!r:.200}, which no member hosts")
         try:
             check_key(key)
         except TypeError as error:
-            raise CodecError(f"a client sent a reference that is none: {error}") from None
+            raise CodecError(f"a client sent an invalid reference: {error}") from None
         return self.ref_by_name(name, key, node)
 
     def blob(self, name: str) -> bytes | None:
-        """Return a class that travels by value; None for one that travels by name."""
+        """Return the serialised class if it is sent by value, or None if it is sent by name."""
         kind = self.named(name)
         return class_blob(kind.actor.cls) if kind.is_here and kind.actor.by_value else None
 
@@ -219,10 +220,10 @@ class Kinds:
         return ref_class(kind.actor)(self._caller, kind.name, key, None)
 
     def _checked(self, cls: type[Any]) -> Kind:
-        """Return the record of a class that can be activated by its name.
+        """Return the record of a class, after checking that it can be activated by key.
 
         Raises:
-            TypeError: If it is no actor class, or cannot.
+            TypeError: If it is not a concrete actor class, or its constructor requires arguments.
         """
         actor = actor_type(cls)
         require_concrete(cls)
@@ -236,7 +237,7 @@ class Kinds:
         return kind
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
-        """Return the ref that came over the wire."""
+        """Create a ref from a class name; an `UnknownRef` if the class is not imported."""
         kind = self.named(name)
         cls = ref_class(kind.actor) if kind.is_here else UnknownRef
         return cls(self._caller, name, key, node)
@@ -244,7 +245,7 @@ class Kinds:
     # ---- the view and the ring --------------------------------------------------------------------
 
     def install(self, view: View) -> None:
-        """Take a new view: owners are worked out anew, when they are asked for."""
+        """Install a new view. Owners are recomputed lazily."""
         self.view = view
         self.members = {member.id: member for member in view.members}
         self._hosts = self.groups.hosts(view)
@@ -256,13 +257,13 @@ class Kinds:
         if group is None:
             return (self._node_id,) if len(self.members) >= self.groups.quorum else ()
         ids = self._hosts.get(group)
-        if ids is None and self.view is not None:  # a group that was met just now, or nobody's class
+        if ids is None and self.view is not None:  # a new group, or a class that no member hosts
             self._hosts = self.groups.hosts(self.view)
             ids = self._hosts.setdefault(group, ())
         return ids or ()
 
     def _group(self, kind: Kind) -> str | None:
-        """Return the name under which a class has its share; None if each node has its own of that class."""
+        """Return the name of a class's partition group; None if each node runs its own actors of the class."""
         actor = kind.actor if kind.is_here else None
         if not (actor.by_value if actor is not None else "@" in kind.name):
             return kind.name
@@ -300,7 +301,7 @@ class Kinds:
             if there < self.groups.quorum:
                 raise Unreachable(
                     f"{display(kind.name, key)} cannot run: the cluster has {there} members, and "
-                    f'split_brain="static:{self.groups.quorum}" has it do nothing with fewer: start more nodes',
+                    f'split_brain="static:{self.groups.quorum}" requires more: start more nodes',
                     certainty=NOT_SENT,
                     actor=display(kind.name, key),
                 )
@@ -320,13 +321,13 @@ class Kinds:
         return owners[0] if kind.is_alone else owners[partition_of(key_hash(kind.name, key))]
 
     def is_coming(self, kind: Kind) -> bool:
-        """Whether nobody hosts a class yet, and a view to come will say it of this node: it was imported later."""
+        """Return whether a class has no host yet, but this node has just imported it and is about to host it."""
         me = self.members.get(self._node_id)
         is_new = kind.is_here and me is not None and kind.name not in me.hosts and not self.owners(kind)
         return is_new and self.is_wanted(kind.actor)
 
     def owners(self, kind: Kind) -> tuple[str, ...]:
-        """Return the id of the owner of each partition of a class; none if nobody hosts it."""
+        """Return the owner's id for each partition of a class; empty if no member hosts it."""
         if kind.version != self.version:
             kind.version = self.version
             ids = self.hosts(kind)

@@ -1,21 +1,21 @@
-"""The vigil over the lease: what waits while this node has none, and what becomes of it.
+"""Holds work back while this node has no lease, then resumes or refuses it.
 
-The lease belongs to the membership's thread, which renews it, and writes to the `Gate` until when it
-runs. The actors' loop compares with that where it matters, and finds the gate closed in two cases. Renewals
-may come late, on a busy machine or around a change of the view; then the lease is back in a moment. And when
-a majority of the voters is out of reach it ends, and is not back until that is healed.
+The membership thread renews the lease and writes its expiry time to the `Gate`. The actors' loop finds the gate closed
+in two cases. A renewal may be late, on a busy machine or during a view change; then the lease returns shortly. Or a
+majority of the voters is unreachable; then it returns only when the network heals.
 
-So what finds the gate closed waits at first: messages in their mailboxes and routes, and what turns have
-said in the links' buffers. That is safe as long as it stays this node's to say. A lease that comes back
-means that no view without this node has been decided; and a partition that is handed over meanwhile is not
-given away before what its turns have said is written (`Ownership`). After `patience`, a lease's length, it is
-refused: messages with NOT_SENT, and answers of turns that have run with MAYBE_EXECUTED. From then on nothing
-waits until the lease is back. A node that has just started waits without refusing.
+Work therefore waits at first: messages in mailboxes and routes, and the output of turns in the links' buffers. This is
+safe. If the lease returns, no view without this node was decided. And a partition is not handed over before the output
+of its turns is written (`Ownership`).
 
-When a run of the node is over (a fence), all of this ends with it: see `Host.fence`.
+After `patience`, the length of one lease, waiting messages fail with NOT_SENT and the replies of finished turns with
+MAYBE_EXECUTED. New work then fails immediately until the lease returns. Before its first lease a node waits without a
+limit.
+
+Fencing the node discards the waiters; see `Host.fence`.
 
 References:
-    docs of the protocol: "Leases".
+    The protocol documentation, "Leases".
 """
 
 from __future__ import annotations
@@ -30,50 +30,50 @@ from ringcast.logger import get_logger
 
 from ...discovery.lease_gate import Gate
 
-AGAIN = 0.25
-"""Seconds after which mailboxes behind running turns are looked through again, while messages are refused."""
+REFUSE_INTERVAL = 0.25
+"""Seconds between sweeps that refuse the messages queued behind running turns, while the lease is lost."""
 
 
 class Waiting(Protocol):
-    """What waits for the lease."""
+    """A component that waits for the lease."""
 
     def go_on(self) -> None:
-        """The lease is back."""
+        """Resume, because the lease is back."""
         ...
 
     def give_up(self) -> None:
-        """It is not: nothing may wait any longer."""
+        """Fail the waiting work, because the lease is lost."""
         ...
 
 
 class LeaseWatch:
-    """Watches over one node's lease, on the actors' loop."""
+    """Monitors one node's lease, on the actors' loop."""
 
     def __init__(self, node_id: str, gate: Gate, patience: float) -> None:
-        """Watch from the first lease on; the node sets the loop.
+        """Create a watch that starts with the first lease. The node sets `loop`.
 
         Args:
-            node_id: For errors and logs.
-            gate: The node's.
-            patience: Seconds that something waits without a lease.
+            node_id: The node's id, for errors and logs.
+            gate: Holds the lease's expiry time.
+            patience: Seconds that work may wait without a lease.
         """
         self.loop: asyncio.AbstractEventLoop
         self.gate = gate
         self.is_lost = False
-        """Whether nothing waits any more."""
+        """Whether the lease is considered lost, so that work fails instead of waiting."""
         self.first = asyncio.Event()
-        """Is set by the first lease."""
+        """Set when the node gets its first lease."""
         self.on_changed: Callable[[bool], None] = lambda is_serving: None
-        """Is called when nothing waits any more, with False, and when the lease is back after that, with True."""
+        """Called with False when the lease is lost, and with True when it returns."""
         self.refused: list[Waiting] = []
-        """Are told to give up with all others, whether or not they have said that they wait."""
+        """Components whose `give_up` is called when the lease is lost, even if they have not called `hold`."""
         self._node_id = node_id
         self._patience = patience
         self._waiting: dict[Waiting, None] = {}
         self._closed_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_ended = ""
-        """Why there will be no lease any more, for errors."""
+        """The reason why the lease has ended permanently, for errors; empty until then."""
         self._log = get_logger("ringcast").bind(node=node_id)
 
     @property
@@ -83,51 +83,51 @@ class LeaseWatch:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the gate was found closed, and what found it so still waits."""
+        """Whether the lease has expired but is not yet considered lost."""
         return self._closed_at is not None and not self.is_lost
 
-    def hold(self, one: Waiting) -> bool:
-        """Have something wait for the lease that found the gate closed; False if it has to give up now."""
+    def hold(self, waiter: Waiting) -> bool:
+        """Register a waiter that found the gate closed; return False if it must give up instead."""
         if self.is_lost:
             return False
-        self._waiting[one] = None
+        self._waiting[waiter] = None
         self._closed()
         return True
 
     async def permit(self) -> None:
-        """Return when there is a lease.
+        """Wait until the node holds its lease.
 
         Raises:
-            Unreachable: If there is none for too long.
+            Unreachable: If the lease is lost.
         """
         while not self.gate.is_open:
-            pause = _Pause(self)
+            pause = _FutureWaiter(self)
             if not self.hold(pause):
                 pause.give_up()
             await pause.over
 
     def leased(self) -> None:
-        """There is a lease, for the first time or again."""
+        """Resume the waiters when the node gains or regains its lease."""
         if self._has_ended or not self.gate.is_open:
             return
         was_lost, self.is_lost = self.is_lost, False
         self._closed_at = None
         self.first.set()
         waiting, self._waiting = self._waiting, {}
-        for one in waiting:
-            one.go_on()
+        for waiter in waiting:
+            waiter.go_on()
         if was_lost:
             self._log.info("this node has its lease again, and serves")
             self.on_changed(True)
-        self._look_after(self.gate.until_monotonic - monotonic())
+        self._check_after(self.gate.until_monotonic - monotonic())
 
     def fenced(self) -> None:
-        """The run is over: what waits from now on waits for the next one."""
+        """Discard the waiters of a fenced node. Later waiters wait for the lease that it gets on rejoining."""
         self._waiting.clear()
         self._closed()
 
     def end(self) -> None:
-        """The lease was given up for good: nothing waits any more."""
+        """Fail all current and future waiters, because the node has left its cluster."""
         self._has_ended = f"node {self._node_id} has left its cluster"
         self.is_lost = True
         if self._timer is not None:
@@ -135,11 +135,11 @@ class LeaseWatch:
         self._give_up()
 
     def forked(self, why: str) -> None:
-        """This is a forked child, where there is no lease: nothing waits, and nothing is told to the parent's loop."""
+        """Mark the lease as ended in a forked child, without touching the parent's loop."""
         self._has_ended, self.is_lost = why, True
 
     def refusal(self, actor: str, method: str) -> Unreachable:
-        """Return what a caller gets whose message has waited here for too long."""
+        """Return the error for a message that is refused because the lease is lost."""
         return Unreachable(
             f"{actor}.{method} was not sent: {self._why}; call through another node, or again later",
             certainty=NOT_SENT,
@@ -149,10 +149,10 @@ class LeaseWatch:
         )
 
     def suppressed(self, certainty: Certainty = MAYBE_EXECUTED) -> Unreachable:
-        """Return what a caller gets in the place of what may not leave any more; counts it."""
+        """Count a suppressed effect, and return the error that the caller gets instead."""
         self.gate.suppressed += 1
         return Unreachable(
-            f"what a turn on node {self._node_id} had to say was held back: {self._why}; another node may have taken "
+            f"the output of a turn on node {self._node_id} was held back: {self._why}; another node may have taken "
             f"its actors over",
             certainty=certainty,
             node=self._node_id,
@@ -170,34 +170,34 @@ class LeaseWatch:
 
     # ---- the timer -------------------------------------------------------------------------------
 
-    def _look_after(self, seconds: float) -> None:
+    def _check_after(self, seconds: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.loop.call_later(max(seconds, 0.0), self._look)
+        self._timer = self.loop.call_later(max(seconds, 0.0), self._check)
 
-    def _look(self) -> None:
-        """See whether the lease runs on; renewals are not told."""
+    def _check(self) -> None:
+        """Poll the gate. Renewals of a valid lease trigger no callback."""
         if self.gate.is_open:
             if self._closed_at is None:
-                self._look_after(self.gate.until_monotonic - monotonic())
+                self._check_after(self.gate.until_monotonic - monotonic())
             else:
                 self.leased()
         elif self._closed_at is None:
             self._closed()
         elif self.is_lost:
             self._give_up()
-            self._look_after(AGAIN)
+            self._check_after(REFUSE_INTERVAL)
         else:
             self._lost()
 
     def _closed(self) -> None:
-        """The gate was found closed."""
+        """Start the `patience` timeout when the gate is first found closed."""
         if self._closed_at is None and self.first.is_set():
             self._closed_at = monotonic()
-            self._look_after(self._patience)
+            self._check_after(self._patience)
 
     def _lost(self) -> None:
-        """It has been closed for so long that nothing may wait any more."""
+        """Declare the lease lost and fail all waiters."""
         self.is_lost = True
         self._log.warning(
             "this node has lost its lease, and serves nothing: it does not reach a majority of its cluster. It goes "
@@ -206,28 +206,28 @@ class LeaseWatch:
         )
         self._give_up()
         self.on_changed(False)
-        self._look_after(AGAIN)
+        self._check_after(REFUSE_INTERVAL)
 
     def _give_up(self) -> None:
         waiting, self._waiting = self._waiting, {}
-        for one in (*waiting, *self.refused):
-            one.give_up()
+        for waiter in (*waiting, *self.refused):
+            waiter.give_up()
 
 
-class _Pause:
-    """Somebody who waits for the lease."""
+class _FutureWaiter:
+    """Adapts `Waiting` to a future, for `LeaseWatch.permit`."""
 
     def __init__(self, lease_watch: LeaseWatch) -> None:
-        """Begin to wait."""
+        """Create the future."""
         self.over: asyncio.Future[None] = lease_watch.loop.create_future()
         self._lease_watch = lease_watch
 
     def go_on(self) -> None:
-        """The lease is back."""
+        """Resolve the future."""
         if not self.over.done():
             self.over.set_result(None)
 
     def give_up(self) -> None:
-        """It is not."""
+        """Fail the future with `Unreachable`."""
         if not self.over.done():
             self.over.set_exception(self._lease_watch.suppressed(NOT_SENT))

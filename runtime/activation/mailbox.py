@@ -1,8 +1,8 @@
-"""A mailbox: what waits for an actor, and how much room there is.
+"""An actor's bounded message queue.
 
-Room is bounded. A sender on this node is parked, first come, first served; a sender on another node
-spends credit, which is given back at once while there is room, and otherwise as the mailbox drains
-(see `wire.WINDOW`). The true bound is therefore the class's ``mailbox`` and a window for each peer.
+When the mailbox is full, local senders are parked in FIFO order. Remote senders spend credit, which is returned at once
+while there is room and otherwise as the mailbox drains (see `flow.in_flight`). The effective bound is therefore the
+class's ``mailbox`` option plus one credit window per peer.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class Granter(Protocol):
-    """The link to a node whose messages are here on credit."""
+    """The link through which credit is returned to a remote sender."""
 
     def grant(self, message: Message, key: Any, count: int) -> None:
         """Give back credit for `count` messages to an actor."""
@@ -34,7 +34,7 @@ class Granter(Protocol):
 
 
 class Mailbox:
-    """The waiting messages of one activation; a queue is made when it is needed."""
+    """The waiting messages of one activation. The queue is created lazily."""
 
     __slots__ = ("debts", "deferred", "host", "key", "kind", "parked", "queue", "task")
 
@@ -45,22 +45,22 @@ class Mailbox:
         self.key = key
         self.queue: deque[Envelope] | None = None
         self.task: asyncio.Task[None] | None = None
-        """What drains it now; None while nothing does."""
+        """The task that is draining the mailbox, if any."""
         self.parked: deque[tuple[Envelope, asyncio.Future[None] | None]] | None = None
         self.deferred: deque[Granter] | None = None
         self.debts: dict[Granter, int] | None = None
 
     @property
     def name(self) -> str:
-        """The actor's name for people."""
+        """The actor's display name."""
         return display(self.kind.actor.name, self.key)
 
     def start(self) -> None:
-        """See that the mailbox is drained."""
+        """Start draining the mailbox. `Cell` implements this."""
         raise AssertionError("a mailbox is drained by its cell")
 
     def accept(self, envelope: Envelope) -> None:
-        """Put a message into the mailbox, whether or not there is room, and see that it is handled."""
+        """Queue a message regardless of the bound, and start draining."""
         burden(envelope)
         queue = self.queue
         if queue is None:
@@ -70,9 +70,9 @@ class Mailbox:
             self.start()
 
     def accept_remote(self, envelope: Envelope, granter: Granter) -> None:
-        """Put a peer's message into the mailbox and give its credit back, now or when there is room.
+        """Queue a peer's message and return its credit, now or when there is room.
 
-        On the hot path: `accept` and `owe` are written out, and the caller has put it on its account.
+        Hot path: `accept` and `owe` are inlined, and the caller has already charged the peer's account.
         """
         queue = self.queue
         if queue is None:
@@ -91,7 +91,7 @@ class Mailbox:
             debts[granter] = count
 
     def accept_lent(self, envelope: Envelope, granter: Granter) -> None:
-        """Put a message of a peer that is held into the mailbox; its credit comes back when it leaves it."""
+        """Queue a message from a throttled peer. Its credit is returned only when it leaves the mailbox."""
         chain = envelope[6]
         assert type(chain) is Weighed, "a peer's message is weighed when it is taken in"
         chain.is_light = False
@@ -99,7 +99,7 @@ class Mailbox:
         self.accept(envelope)
 
     def accept_many(self, envelopes: list[Envelope], granter: Granter) -> None:
-        """Put messages of one peer into the mailbox, in their order, as `accept_remote` does with each of them."""
+        """Queue several messages from one peer, like `accept_remote` for each in order."""
         queue = self.queue
         if queue is None:
             queue = self.queue = deque()
@@ -123,14 +123,14 @@ class Mailbox:
     def accept_local(
         self, envelope: Envelope, accepted: asyncio.Future[None] | None = None
     ) -> asyncio.Future[None] | None:
-        """Put a message of this node into the mailbox, or park it until there is room.
+        """Queue a local message, or park it until there is room.
 
         Args:
             envelope: The message.
-            accepted: For a teller: what to resolve once there was room.
+            accepted: For a tell, the future to resolve once the message is queued; created if needed.
 
         Returns:
-            None if there was room, else `accepted`.
+            The future if a tell was parked, otherwise None.
         """
         queue = self.queue
         if queue is None:
@@ -148,7 +148,7 @@ class Mailbox:
         return None
 
     def owe(self, granter: Granter, message: Message) -> None:
-        """Give back credit for one message; it is paid in rounds."""
+        """Record one message's credit as owed. Credit is granted in batches of `GRANT_EVERY`."""
         debts = self.debts
         if debts is None:
             debts = self.debts = {}
@@ -159,7 +159,7 @@ class Mailbox:
         debts[granter] = count
 
     def room(self) -> None:
-        """One message has left the mailbox: let the next parked sender in, pay one deferred credit."""
+        """Return one deferred credit and admit parked senders, after a message has left the mailbox."""
         if self.deferred:
             self.owe(self.deferred.popleft(), self.kind.any_message)
         parked = self.parked
@@ -172,7 +172,7 @@ class Mailbox:
             self.queue.append(envelope)
 
     def settle(self) -> None:
-        """Give back all credit that is owed, because the cell goes away."""
+        """Grant all owed credit before the cell is removed."""
         for granter in self.deferred or ():
             self.owe(granter, self.kind.any_message)
         for granter, count in (self.debts or {}).items():
@@ -181,12 +181,12 @@ class Mailbox:
         self.deferred = self.debts = None
 
     def refuse_rest(self, make: Callable[[Envelope], RingcastError]) -> None:
-        """Answer all that still waits with an error; told messages become dead letters."""
+        """Fail all waiting messages with the error from `make`. Queued tells become dead letters."""
         queue, self.queue = self.queue or (), None
         parked, self.parked = self.parked, None
         rest = list(queue)
         if queue:
-            queue.clear()  # a turn may be running, and the next ones be taken from there
+            queue.clear()  # a running drain still holds a reference to this deque
         for envelope in rest:
             lighten(envelope)
             if self.deferred:
@@ -199,13 +199,14 @@ class Mailbox:
                 self._refuse(envelope, make)
 
     def _refuse(self, envelope: Envelope, make: Callable[[Envelope], RingcastError]) -> None:
-        if envelope[3] is not None:
-            envelope[3].fail(envelope[4], make(envelope))
+        _, _, _, sink, number, *_ = envelope
+        if sink is not None:
+            sink.fail(number, make(envelope))
         else:
             self.host.dead_letter(self, envelope, str(make(envelope)))
 
     def take_rest(self) -> list[Envelope]:
-        """Return what still waits, tellers let go: it is delivered elsewhere."""
+        """Remove and return the waiting messages for redelivery, and release parked senders."""
         queue, self.queue = self.queue, None
         parked, self.parked = self.parked, None
         rest = list(queue or ())
@@ -221,14 +222,14 @@ class Mailbox:
 
 
 def burden(envelope: Envelope) -> None:
-    """Put a message that has to wait on its peer's account."""
+    """Charge a queued message to its peer's in-flight account."""
     chain = envelope[6]
     if type(chain) is Weighed:
         chain.account.add(chain.weight)
 
 
 def lighten(envelope: Envelope) -> None:
-    """Take a message that waits no more off its peer's account."""
+    """Take a message that has left the queue off its peer's in-flight account."""
     chain = envelope[6]
     if type(chain) is Weighed:
         chain.account.remove(chain.weight)

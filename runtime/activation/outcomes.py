@@ -1,11 +1,10 @@
-"""How turns end that do not end with a reply: what came out of a handler, and whose it is.
+"""Calls that end without a reply: exceptions, cancellation, timeouts and load shedding.
 
-A handler may raise, be cancelled by its caller, by the end of its activation or by something that it awaited, run
-out of a limit of its own, or never have been called, since the arguments do not fit. What an error does to the
-actor is decided by `blame`.
+A handler may raise, exceed its own timeout, or never run because the arguments do not match. It may be cancelled by its
+caller, by the end of its activation, or by something that it awaited. `blame` decides whether an error fails the actor.
 
-A call that is cancelled or expires while it waits is removed from the mailbox, and has certainly not run. For a
-running call the caller learns how long it has run; it is cancelled only if its handler allows that.
+A queued call that is cancelled or expires is removed from the mailbox and has certainly not run. If a running call
+expires, the caller learns how long it has run. It is cancelled only if its handler allows that.
 """
 
 from __future__ import annotations
@@ -29,8 +28,8 @@ if TYPE_CHECKING:
     from .cell import Cell
 
 
-def went_wrong(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
-    """Sort out what came out of a handler; return whether the actor has failed."""
+def handle_error(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
+    """Handle an exception from a handler; return whether the actor has failed."""
     if isinstance(error, asyncio.CancelledError):
         task = asyncio.current_task()
         assert task is not None
@@ -38,12 +37,12 @@ def went_wrong(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
             return False
         if task.cancelling():
             raise error
-    cell.current = None  # if it was cancelled, then by something that the handler awaited
-    return cell.raised(envelope, fitting(cell, envelope[0], error))
+    cell.current = None  # a CancelledError here came from something that the handler awaited
+    return cell.raised(envelope, classify_error(cell, envelope[0], error))
 
 
 def _was_cancelled(cell: Cell, task: asyncio.Task[Any], envelope: Envelope) -> bool:
-    """Sort out a CancelledError that came out of a handler; True if the cell has dealt with it."""
+    """Handle a `CancelledError` from a handler; return whether nothing more needs to be done."""
     by_caller = cell.cancelling == cell.turn
     forget_cancel(cell, task)
     if by_caller:
@@ -51,26 +50,26 @@ def _was_cancelled(cell: Cell, task: asyncio.Task[Any], envelope: Envelope) -> b
     if not task.cancelling():
         return False
     if cell.retiring is not None:
-        why = "was cancelled, for its activation has to go"
+        why = "was cancelled because its activation is ending"
     else:
-        why = "was cancelled from outside: something cancels the task of a turn that is over"
-    if (sink := envelope[3]) is not None and cell.retiring != FENCED:  # then it has been told
+        why = "was cancelled from outside: some code cancelled the reused task of an earlier turn"
+    if (sink := envelope[3]) is not None and cell.retiring != FENCED:  # `Host.fence` has answered already
         sink.fail(envelope[4], cell.host.lost(cell, envelope, why))
     if cell.host.runners.is_closed:
         return False
-    task.uncancel()  # what comes after it, or the end in order, was not cancelled
+    task.uncancel()  # later turns and the normal shutdown must still run
     return True
 
 
 def forget_cancel(cell: Cell, task: asyncio.Task[Any]) -> None:
-    """A cancelled handler went on to its end all the same: what comes after it was not cancelled."""
+    """Withdraw a caller's cancellation from the task, so that it does not affect later turns."""
     if cell.cancelling:
         cell.cancelling = 0
         task.uncancel()
 
 
-def fitting(cell: Cell, message: Message, error: BaseException) -> BaseException:
-    """Return an error as it is, or, if the call itself raised it, what says that the arguments do not fit."""
+def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseException:
+    """Return `WrongArguments` if the error came from binding the handler's arguments, otherwise the error itself."""
     if isinstance(error, TypeError) and error.__traceback__ is not None and error.__traceback__.tb_next is None:
         return WrongArguments(
             f"{cell.name}: {error}",
@@ -83,10 +82,10 @@ def fitting(cell: Cell, message: Message, error: BaseException) -> BaseException
 
 
 async def bounded(cell: Cell, running: Coroutine[Any, Any, Any], envelope: Envelope) -> Any:
-    """Run a handler that has a limit of its own.
+    """Run a handler under its ``@handler(timeout=…)``.
 
     Raises:
-        CallTimeout: If it was over; the handler was cancelled.
+        CallTimeout: If the timeout expired and the handler was cancelled.
     """
     limit = envelope[0].options.timeout
     scope = asyncio.timeout(limit)
@@ -142,7 +141,7 @@ def cancel_call(cell: Cell, sink: Sink, number: int, expired: bool) -> bool:
 
 
 def expire(cell: Cell, envelope: Envelope) -> None:
-    """Say that a message's time ran out in the queue; it is not executed."""
+    """Fail a message whose deadline passed while it was queued."""
     message, sink = envelope[0], envelope[3]
     where = _where(cell, "queued")
     if sink is None:
@@ -152,14 +151,14 @@ def expire(cell: Cell, envelope: Envelope) -> None:
 
 
 def shed(cell: Cell, now: float, away: float) -> None:
-    """Drop from the head of a queue what could not be answered in time; see `backlog`.
+    """Drop the messages at the head of a queue that cannot be answered in time; see `flow.queue_delay`.
 
-    It is looked at whenever a drain has let others go on.
+    Called each time a drain has yielded to the loop.
 
     Args:
-        cell: Whose queue.
-        now: Monotonic seconds.
-        away: How many of them the others have taken.
+        cell: The cell whose queue is checked.
+        now: The monotonic time.
+        away: Seconds that other tasks ran while the drain yielded.
     """
     queue, backlog = cell.queue, cell.backlog
     left = queue[-1][5] - now if queue else math.inf
@@ -176,7 +175,7 @@ def shed(cell: Cell, now: float, away: float) -> None:
         if (sink := envelope[3]) is not None:
             sink.fail(envelope[4], crowded_out(cell.name, envelope[0].name, cell.host.node_id, len(queue)))
         else:
-            cell.host.dead_letter(cell, envelope, "the actor has more to do than it can, and its time was nearly over")
+            cell.host.dead_letter(cell, envelope, "the actor is overloaded, and the message was about to expire")
 
 
 def _cancel_running(
@@ -213,7 +212,7 @@ def _timeout(cell: Cell, message: Message, certainty: Certainty, place: str) -> 
 
 
 def stopped(cell: Cell, envelope: Envelope) -> CallError:
-    """Return what a caller gets whose actor has ended for good."""
+    """Return the error for a call to an actor that has ended permanently."""
     return ActorStopped(
         f"{cell.name} has ended and takes no messages: spawn it again",
         certainty=NOT_SENT,

@@ -1,21 +1,19 @@
-"""The tenancy: what of each class may run here, on the side of the actors' loop.
+"""Decides, on the actors' loop, which activations may run on this node.
 
-A keyed actor is made only while its partition is open on this node (`discovery.share`) and under a lease;
-a spawned one needs the lease only. Until then its cell is *aside*: it takes messages and runs none.
+A keyed actor starts only while the node holds its lease and the actor's partition is open here
+(`discovery.partitions.table`). A spawned actor needs only the lease. Until then the cell is *paused*: it queues
+messages and runs none.
 
-The membership's thread changes a partition's place whenever it installs a view, and the loop follows a
-moment later. What keeps an activation from beginning meanwhile in a partition that is just given away is
-the order of two steps (`Share.enter`): count the activation, then look at the place.
+The membership thread closes partitions when it installs a view, and the loop learns of that later. `Share.enter`
+prevents a race by counting the activation first and checking the partition second.
 
-The count goes down when the activation has gone and what its turns have said is written. The links write
-at the end of the loop's tick, or later while there is no lease; so the count goes down one tick after the
-cell has gone, and not before the links have written.
+The count is decremented only when the activation has ended and the output of its turns is written. Links write at the
+end of a loop iteration, or later if there is no lease. So this happens at least one iteration after the cell is
+removed.
 
-*Pledges*: to know an actor's partition takes a hash of its key, as much time as the rest of a small
-activation. Where one member alone hosts a class, all partitions are its own, and nobody need know which of
-them an actor is in. There one count on every partition of the class stands for any number of activations.
-It is taken back when a view brings another host, and then the activations that are there are counted one
-by one, as it would have been done from the start.
+*Bulk counting*: hashing a key to find its partition costs as much as the rest of a small activation. The only host of a
+class owns all its partitions, so it skips the hash: one count on every partition covers any number of activations. When
+a view adds another host, the existing activations are counted individually and the bulk count is released.
 """
 
 from __future__ import annotations
@@ -37,55 +35,48 @@ if TYPE_CHECKING:
     from .kinds import Kind, Kinds
 
 NOWHERE: Final = -2
-"""The tenure of a cell whose activation has not begun, or has gone."""
+"""`Cell.partition` before an activation is admitted, and after it has ended."""
 UNCOUNTED: Final = -1
-"""That of an activation for which a pledge stands, or of a class that each node has for itself."""
+"""`Cell.partition` of an activation that is counted in bulk, or whose class has no partitions."""
 FENCED: Final = "lost"
-"""Why an activation goes whose run of the node is over: nothing of it may have effects any more."""
+"""The stop reason of the activations of a fenced node. They must have no further effects."""
 
-SAID_SOON: Final = 0.02
-"""Seconds until it is looked again whether answers have found a connection."""
+UNSENT_POLL_INTERVAL: Final = 0.02
+"""Seconds between checks whether unsent replies have got a connection."""
 
 _ALL: Final = (1 << PARTITIONS) - 1
 _NUMBERS: Final = tuple(range(PARTITIONS))
-"""One object for each partition: an int of its own for each activation would take memory."""
+"""Shared int objects for the partitions, which saves one allocation per activation."""
 
 PASSING = frozenset({"ended", "failed", "restarting"})
-"""Reasons of an end from which a spawned actor may come back: its supervisor has the last word."""
+"""Stop reasons after which the supervisor may restart a spawned actor."""
 
 
 class Ownership:
-    """What may run on one node."""
+    """Admits the activations of one node and counts them per partition."""
 
     def __init__(self, node_id: str, kinds: Kinds, gate: Gate, lease_watch: LeaseWatch) -> None:
-        """Own nothing; the node sets `host`, `shares` and `emptied` before the first message.
-
-        Args:
-            node_id: This node's.
-            kinds: Its classes.
-            gate: Its lease.
-            vigil: Watches over it.
-        """
+        """Start with no partitions. The node sets `host`, `shares` and `emptied` before the first message."""
         self.host: Host
         self.shares: Mapping[str, Share] = {}
-        """By group of classes; the membership's."""
+        """This node's partitions by group of classes. The membership thread owns the mapping."""
         self.emptied: Callable[[], None]
         """Tells the membership's thread that a partition which drains may be empty."""
         self._node_id = node_id
         self._kinds = kinds
         self._gate = gate
         self._lease_watch = lease_watch
-        self._aside: dict[Cell, None] = {}
+        self._paused: dict[Cell, None] = {}
         self._left: list[tuple[Share, int]] = []
         self._ended: list[Share] = []
-        """Where pledges are taken back as soon as all is written."""
+        """The shares whose bulk count is released once all output is written."""
         self.unsaid = 0
-        """How many links have answers of turns that wait for a connection."""
+        """The number of links on which replies wait for a connection."""
 
     # ---- activations -----------------------------------------------------------------------------
 
     def admits(self, cell: Cell) -> bool:
-        """Return whether turns of an activation may begin now; if not, it is set aside until they may."""
+        """Return whether a cell may run turns now. If not, it is paused until it may."""
         if monotonic() >= self._gate.until_monotonic:
             if not self._lease_watch.hold(self):
                 self._refuse(cell)
@@ -93,14 +84,14 @@ class Ownership:
                     return False
         elif cell.spawn_state is not None or cell.tenure != NOWHERE or self.enter(cell):
             return True
-        self._aside[cell] = None
+        self._paused[cell] = None
         return False
 
     def enter(self, cell: Cell) -> bool:
-        """Count the activation of a keyed actor in, if it may begin here now."""
+        """Count a keyed actor's activation if its partition is open here; return whether it was."""
         kind = cell.kind
         share = kind.share
-        if kind.is_pledged and share is not None and self._enter_all(cell, share):
+        if kind.is_bulk_counted and share is not None and self._enter_all(cell, share):
             return True
         owners = self._kinds.owners(kind)
         if kind.group is None and owners:
@@ -108,28 +99,28 @@ class Ownership:
             return True
         if share is None and (share := self._share(kind)) is None:
             return False
-        if not kind.is_pledged and kind.is_alone and owners[0] == self._node_id and share.open == _ALL:
-            kind.is_pledged = True
+        if not kind.is_bulk_counted and kind.is_alone and owners[0] == self._node_id and share.open == _ALL:
+            kind.is_bulk_counted = True
             _count(share, 1)
-            if self._enter_all(cell, share):  # a look that comes after the pledge
+            if self._enter_all(cell, share):  # check again, after counting
                 return True
         partition = partition_of(key_hash(kind.name, cell.key))
         while True:
             number = share.number
             if not share.enter(partition):
                 if share.draining >> partition & 1:
-                    self.emptied()  # the thread may have seen the count that was taken back
+                    self.emptied()  # the membership thread may have seen the temporary count
                 return False
             if share.number == number:
                 break
             if share.leave(partition):
                 self.emptied()
-        # By the view under which it may begin: it may begin later, when another node waits for its end.
+        # The epoch uses the admitting view: the actor may start under a later one, while the next owner waits for it.
         cell.tenure, cell.epoch = _NUMBERS[partition], number << 32
         return True
 
     def _enter_all(self, cell: Cell, share: Share) -> bool:
-        """Return whether an activation for which the pledge stands may begin now."""
+        """Admit an activation under the bulk count if all partitions are open; return whether they are."""
         number = share.number
         if share.open != _ALL or share.number != number:
             return False
@@ -137,21 +128,21 @@ class Ownership:
         return True
 
     def leave(self, cell: Cell) -> None:
-        """An activation has gone: count it out once what it has said is written."""
+        """Release an ended activation's count, once its output is written."""
         partition, cell.tenure = cell.tenure, NOWHERE
-        self._aside.pop(cell, None)
+        self._paused.pop(cell, None)
         if partition >= 0:
             share = cell.kind.share
             assert share is not None, "it was counted there"
             if not self._left and not self._ended:
-                self._lease_watch.loop.call_soon(self._count_out)
+                self._lease_watch.loop.call_soon(self._release_counts)
             self._left.append((share, partition))
 
-    def _count_out(self) -> None:
+    def _release_counts(self) -> None:
         if self._lease_watch.is_waiting and self._lease_watch.hold(self):
-            return  # what they have said may wait in a link
+            return  # their output may still be buffered in a link
         if self.unsaid:
-            self._lease_watch.loop.call_later(SAID_SOON, self._count_out)
+            self._lease_watch.loop.call_later(UNSENT_POLL_INTERVAL, self._release_counts)
             return
         left, self._left = self._left, []
         ended, self._ended = self._ended, []
@@ -185,26 +176,26 @@ class Ownership:
         return owners[partition] == self._node_id
 
     def view_changed(self) -> None:
-        """Take back the pledges of classes that other members host now, too."""
+        """End bulk counting for the classes that this node no longer hosts alone."""
         for kind in list(self._kinds.by_name.values()):
-            if kind.is_pledged and not self.stays(kind):
-                self._take_back(kind)
+            if kind.is_bulk_counted and not self.stays(kind):
+                self._end_bulk_count(kind)
 
-    def _take_back(self, kind: Kind) -> None:
-        """Count the activations of a class one by one; those that have just gone are counted until all is written."""
+    def _end_bulk_count(self, kind: Kind) -> None:
+        """Count a class's activations individually. The bulk count stays until the output of ended ones is written."""
         share = kind.share
-        assert share is not None, "a pledge was made there"
+        assert share is not None, "a class that is counted in bulk has a share"
         for cell in kind.cells.values():
             if cell.tenure == UNCOUNTED:
                 cell.tenure = partition = _NUMBERS[partition_of(key_hash(kind.name, cell.key))]
                 share.running[partition] += 1
-        kind.is_pledged = False
+        kind.is_bulk_counted = False
         if not self._left and not self._ended:
-            self._lease_watch.loop.call_soon(self._count_out)
+            self._lease_watch.loop.call_soon(self._release_counts)
         self._ended.append(share)
 
     def fenced(self) -> None:
-        """The run is over, and all activations are gone: nothing of it is counted any more."""
+        """Release all remaining counts, after `Host.fence` has removed every activation."""
         left, self._left = self._left, []
         for share, partition in left:
             share.running[partition] -= 1
@@ -212,18 +203,18 @@ class Ownership:
         for share in ended:
             _count(share, -1)
         for kind in self._kinds.by_name.values():
-            if kind.is_pledged:
-                assert kind.share is not None, "a pledge was made there"
-                kind.is_pledged = False
+            if kind.is_bulk_counted:
+                assert kind.share is not None, "a class that is counted in bulk has a share"
+                kind.is_bulk_counted = False
                 _count(kind.share, -1)
-        self.emptied()  # the next run may have begun, and wait for this one's counts
+        self.emptied()  # the node may have rejoined already and be waiting for these counts
 
-    # ---- what is aside -------------------------------------------------------------------------------
+    # ---- paused cells ----------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Begin what may begin now: partitions have opened, or the lease is back."""
-        aside, self._aside = self._aside, {}
-        for cell in aside:
+        """Retry the paused cells, after partitions have opened or the lease has returned."""
+        paused, self._paused = self._paused, {}
+        for cell in paused:
             if (
                 cell.task is None
                 and (cell.queue or cell.spawn_state is not None)
@@ -232,15 +223,15 @@ class Ownership:
                 cell.start()
 
     def go_on(self) -> None:
-        """The lease is back."""
+        """Resume the paused cells, because the lease is back."""
         if self._left or self._ended:
-            self._lease_watch.loop.call_soon(self._count_out)  # once the links have written
+            self._lease_watch.loop.call_soon(self._release_counts)  # once the links have written
         self.wake()
 
     def give_up(self) -> None:
-        """It is not: answer what waits in the mailboxes."""
+        """Fail the messages in all mailboxes, because the lease is lost."""
         if self._left or self._ended:
-            self._lease_watch.loop.call_soon(self._count_out)
+            self._lease_watch.loop.call_soon(self._release_counts)
         for cell in self.host.cells():
             if cell.queue or cell.parked:
                 self._refuse(cell)
@@ -267,10 +258,10 @@ def _count(share: Share, by: int) -> None:
 
 
 def check_run(cell: Cell) -> None:
-    """Refuse what an activation wants to do that is over with its run of the node.
+    """Check that an activation may still cause effects.
 
     Raises:
-        Unreachable: With certainty NOT_SENT.
+        Unreachable: If it was fenced; certainty NOT_SENT.
     """
     if cell.retiring == FENCED:
         raise Unreachable(

@@ -1,25 +1,20 @@
-"""Runners: tasks that wait for turns, so that a turn needs no task of its own.
+"""Runners: pooled tasks that execute turns, because creating a task costs more than most turns.
 
-Making a task for each turn would cost more than most turns. A runner is a task that is parked; it
-is woken to drain a mailbox. And a turn may begin without waking it: its first step runs at once,
-wherever the message came from, with the runner entered as the current task, so that
-`asyncio.timeout`, task groups and cancellation find the task that they expect. If the handler ends
-in that step, the runner was never woken. If it suspends, the runner adopts it: it waits for what
-the handler waits for, and goes on from there.
+An idle runner is parked until it is woken to drain a mailbox. A turn may also start inline, without waking it. The
+handler's first step then runs on the stack of the code that delivers the message, with the runner installed as the
+current task, so that `asyncio.timeout`, task groups and cancellation work. If the handler suspends, the runner wakes
+and adopts it.
 
-That first step goes through the runner's *pump*, a generator that drives one handler after another
-in the runner's context. A handler that ends hands its value to the pump within the interpreter, where
-a `send` of our own would have to make and catch a `StopIteration`, and that takes longer than most
-handlers. If the handler suspends, the pump is suspended with it, and is what the runner adopts. One
-that raises ends the pump, and the runner gets a new one.
+The first step goes through the runner's *pump*, a generator that drives one handler after another with ``yield from``.
+Calling `send` on the handler directly would create and catch a `StopIteration`, which takes longer than most handlers.
+A handler that suspends also suspends the pump. A handler that raises ends it, and the runner gets a new one.
 
-Each turn begins in a clean context. A runner's context holds the running turn and nothing else; a
-runner whose handler has set a context variable is not used again, so nothing leaks from one
-turn into another.
+A runner's context holds only the current turn. If a handler sets a context variable, the context is *dirty* and the
+runner is not reused, so nothing leaks between turns.
 
 References:
-    Python documentation, "Extending asyncio": `_enter_task` and `_leave_task` are for this. `swap_task` is
-    what asyncio has for its own eager tasks: the same in one step.
+    Python documentation, "Extending asyncio": `_enter_task` and `_leave_task`. `swap_task` does both in one
+    step; asyncio uses it for eager tasks.
 """
 
 from __future__ import annotations
@@ -34,50 +29,50 @@ from typing import Any, Final, Protocol, cast
 from ...actors.turn import Turn, set_turn
 
 SLICE = 0.003
-"""Seconds that one drain may keep the loop before others get their turn."""
+"""Seconds that one drain may run before it yields to the loop."""
 SLICE_LEAST = 0.0003
-"""The same where very many drain: a turn or two at a time."""
+"""The shortest time slice in seconds, used when very many mailboxes drain at once."""
 WHOLE_SLICES = 4
-"""Drains that get whole slices; more of them share what these would have."""
+"""The number of concurrent drains that get a full slice. More drains share the same total time."""
 PARKED_MAX = 1024
-"""Parked runners that are kept, each 2 KB; more are let go. Where more handlers than these wait, each costs a task."""
+"""Maximum number of parked runners, 2 KB each. Beyond that, each suspended handler costs a new task."""
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 
 
 Step = Callable[[tuple[Turn, Any]], Any]
-"""Takes the first step of a turn; returns `DONE`, or what the handler waits for."""
+"""Runs the first step of a turn; returns `DONE`, or the future that the handler yielded."""
 
 DONE: Final = object()
-"""What a pump yields when a handler has ended; its value is the runner's `value`."""
+"""Yielded by a pump when a handler has returned. The result is in `Runner.value`."""
 
 swap_task = cast("Callable[[Any, Any], Any] | None", vars(asyncio.tasks).get("_swap_current_task"))
-"""Makes a task the loop's current one, None for none, and returns which was; there from Python 3.12 on."""
+"""Sets the loop's current task (or None) and returns the previous one. Available from Python 3.12."""
 
 RUNNING: Final = cast("dict[Any, Any]", vars(asyncio.tasks).get("_current_tasks"))
-"""The current task of each loop, for Python 3.11: a function of our own around it would take longer than it all."""
+"""The current task of each loop, for Python 3.11. Used directly: a wrapper would cost more than the swap."""
 
 
 class KeepsRunner(Protocol):
-    """A turn that waits for something without a task."""
+    """A turn that reserves a parked runner while it waits for a callback."""
 
     def cancelled(self) -> Job:
-        """Return what its runner is to do, which was cancelled: it is about to be cancelled in that once more."""
+        """Return the job to run after the reserved runner was cancelled. The job receives that cancellation."""
         ...
 
 
 class Suspended:
-    """A turn whose first step was taken elsewhere, and that waits for what it yielded: await it to go on."""
+    """An inline turn that has suspended. Await it to run the handler to its end."""
 
     __slots__ = ("_runner", "_yielded")
 
     def __init__(self, runner: Runner, yielded: Any) -> None:
-        """Take over what the runner's pump drives."""
+        """Wrap the runner's suspended pump and the value that it yielded."""
         self._runner = runner
         self._yielded = yielded
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        """Wait for what the handler waits for, and drive it to its end."""
+        """Drive the pump until the handler returns."""
         runner, yielded = self._runner, self._yielded
         pump = runner.pump
         try:
@@ -100,7 +95,7 @@ class Suspended:
 
 
 class Runner:
-    """One task for turns."""
+    """A reusable task that executes turns."""
 
     __slots__ = ("_job", "_park", "_pool", "context", "kept_for", "pump", "run", "step", "task", "value")
 
@@ -115,29 +110,29 @@ class Runner:
         self.context = Context()
         self.run = self.context.run
         self.value: Any = None
-        """What the last handler returned that ended in its first step, until it is taken."""
+        """The result of the last handler that the pump finished, until it is taken."""
         self.kept_for: KeepsRunner | None = None
-        """A turn that waits without a task, while the runner is kept for it, parked."""
+        """The turn for which this parked runner is reserved, if any."""
         self.renew()
         self.task: asyncio.Task[None] = asyncio.Task(self._live(), loop=pool.loop, context=self.context)
         pool.tasks[self.task] = self
 
     def renew(self) -> None:
-        """Make a new pump: a handler has raised through the last one."""
+        """Create a new pump. An exception from a handler ends the old one."""
         self.pump = cast("Generator[Any, Any, None]", _pump(self))
         self.step = self.pump.send
         self.pump.send(None)
 
     @property
     def is_woken(self) -> bool:
-        """Whether it is parked, but about to run: a cancel has come that was meant for a turn that is over."""
+        """Whether the parked runner is about to wake, because of a late cancellation of an earlier turn."""
         return self._park is None or self._park.done()
 
     def give(self, job: Job) -> None:
-        """Wake a parked runner to do something."""
+        """Wake a parked runner to run a job."""
         assert self._park is not None, "only a parked runner takes a job"
         self._job = job
-        if not self._park.done():  # else a stray cancel is waking it already
+        if not self._park.done():  # otherwise a stray cancellation is already waking it
             self._park.set_result(None)
 
     async def _live(self) -> None:
@@ -158,7 +153,7 @@ class Runner:
                     self.task.uncancel()
                     if self._job is not None:
                         if not self._park.cancelled():
-                            self.task.cancel()  # it came after the job: it is meant for the turn just adopted
+                            self.task.cancel()  # cancelled after `give`: pass it on to the adopted turn
                     elif self.kept_for is not None:
                         self._job, self.kept_for = self.kept_for.cancelled(), None
                         self.task.cancel()
@@ -169,14 +164,14 @@ class Runner:
                     self._park = None
         finally:
             pool.tasks.pop(self.task, None)
-            self.pump.close()  # it holds the runner, and the runner it
+            self.pump.close()  # break the reference cycle between pump and runner
 
 
 class Runners:
     """The runners of one node."""
 
     def __init__(self) -> None:
-        """Start without any; the loop is set before the first turn."""
+        """Create an empty pool. `loop` must be set before the first turn."""
         self.loop: asyncio.AbstractEventLoop
         self.tasks: dict[asyncio.Task[Any], Runner] = {}
         self.depth = 0
@@ -185,16 +180,16 @@ class Runners:
         self.moved = _mover()
 
     def renew(self) -> None:
-        """Make a new mover: a handler has raised through the last one."""
+        """Replace `moved`, after an exception from a handler has ended its generator."""
         self.moved = _mover()
 
     def share(self) -> float:
-        """Divide the loop's time between those that drain: return how long one of them may keep it."""
+        """Return the seconds that one drain may run, given the number of busy runners."""
         busy = len(self.tasks) - len(self.parked)
         return SLICE if busy <= WHOLE_SLICES else max(SLICE * WHOLE_SLICES / busy, SLICE_LEAST)
 
     def start(self, job: Job) -> Runner:
-        """Have a runner do something from the loop's next tick on."""
+        """Run a job in a parked or new runner, from the next loop iteration."""
         if self.parked:
             runner = self.parked.pop()
             runner.give(job)
@@ -202,7 +197,7 @@ class Runners:
         return Runner(self, job)
 
     def begin(self, runner: Runner, turn: Turn, running: Any) -> Any:
-        """Take the first step of a turn in a runner that was parked, as `Cell.run_now` does: what its pump yields."""
+        """Run a turn's first step inline, as `Cell.run_now` does; return the value that the pump yields."""
         task, loop = runner.task, self.loop
         if swap_task is not None:
             caller = swap_task(loop, task)
@@ -222,23 +217,23 @@ class Runners:
                 RUNNING[loop] = caller
 
     def take_back(self, runner: Runner) -> bool:
-        """Keep a runner whose job is done, unless it is spent: return whether it is kept."""
+        """Return a runner to the pool, unless it is dirty or the pool is full or closed; return whether it was kept."""
         if len(runner.context) > 1 or self.is_closed or len(self.parked) >= PARKED_MAX:
             return False
         self.parked.append(runner)
         return True
 
     def discard(self, runner: Runner) -> None:
-        """End a runner that was never woken, because its context is spent."""
+        """End a runner whose context an inline turn has left dirty."""
         runner.give(_nothing)
 
     def let_go(self, runner: Runner) -> None:
-        """Forget a runner that ends."""
+        """Remove an exiting runner from the pool."""
         if runner in self.parked:
             self.parked.remove(runner)
 
     def close(self) -> None:
-        """End all runners; their turns are over."""
+        """Cancel all runners."""
         self.is_closed = True
         self.parked.clear()
         for task in list(self.tasks):
@@ -246,7 +241,7 @@ class Runners:
 
 
 def _mover() -> Callable[[Any], Any]:
-    """Return what drives handlers that cannot suspend, one after another: takes a coroutine, returns its value."""
+    """Return a function that runs a coroutine which never suspends, and returns its result."""
     mover = cast("Generator[Any, Any, None]", _move())
     mover.send(None)
     return mover.send

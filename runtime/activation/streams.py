@@ -1,8 +1,8 @@
-"""Streamed replies: items under flow control, from a handler's generator to a reader's iterator.
+"""The sending side of streamed replies, with flow control.
 
-The reader grants room for `WINDOW` items and more as it takes them (PULL). Each item has the ask's
-limit on both sides: a generator that is silent for longer ends the reader with `CallTimeout`; a
-reader that is silent for longer ends the stream at the owner.
+The reader starts with room for `WINDOW` items and grants more as it consumes them (PULL). The ask's timeout applies to
+each item on both sides: a stalled generator fails the reader with `CallTimeout`, and a stalled reader ends the stream
+at the owner.
 """
 
 from __future__ import annotations
@@ -20,42 +20,42 @@ if TYPE_CHECKING:
     from .cell import Cell
 
 WINDOW = 32
-"""Items that may be under way to one reader."""
+"""Maximum number of items in flight to one reader."""
 
 
 class StreamDeadline(float):
-    """The deadline of a request for a stream; it remembers the limit that each item has."""
+    """The deadline of a stream request, which also carries the timeout per item."""
 
     __slots__ = ("limit",)
 
     limit: float
 
     def __new__(cls, limit: float) -> StreamDeadline:
-        """Begin now, with `limit` seconds for the turn to begin, and again for each item."""
+        """Allow `limit` seconds from now for the turn to start, and the same for each item."""
         deadline = super().__new__(cls, monotonic() + limit)
         deadline.limit = limit
         return deadline
 
 
 class Outflow:
-    """The owner's side of one stream: how much room its reader has."""
+    """The sender's flow control window for one stream."""
 
     __slots__ = ("_room", "_waiter", "cell")
 
     def __init__(self, cell: Cell) -> None:
-        """Begin with the window that every reader has; `cell` is the activation that streams."""
+        """Start with a full window. `cell` is the streaming activation."""
         self.cell = cell
         self._room = WINDOW
         self._waiter: asyncio.Future[None] | None = None
 
     def pull(self, count: int) -> None:
-        """Note that the reader has room for `count` more, of `WINDOW` in all."""
+        """Add room for `count` items, up to `WINDOW`."""
         self._room = min(self._room + count, WINDOW)
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     async def take(self, limit: float) -> bool:
-        """Take room for one item; False if the reader has been silent for `limit` seconds."""
+        """Wait for room for one item; return False if the reader grants none within `limit` seconds."""
         while self._room <= 0:
             self._waiter = asyncio.get_running_loop().create_future()
             try:
@@ -73,7 +73,7 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
     """Run a streaming handler and send what it yields."""
     message, args, kwargs, sink, number, deadline, _, _ = envelope
     assert sink is not None
-    # Who does not know that the method streams has asked for one answer: it is told, and cancels.
+    # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
     limit = deadline.limit if isinstance(deadline, StreamDeadline) else max(deadline - monotonic(), 0.0)
     outflow = Outflow(cell)
     flows = cell.host.outflows

@@ -1,4 +1,4 @@
-"""Timers of an activation: messages that it tells itself, later or again and again."""
+"""Timers, with which an activation sends itself a message after a delay or periodically."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ def start_timer(
         first: Seconds until the first tick.
         every: Seconds between ticks; None for one tick only.
         method: A message of the actor, bound to it.
-        args: What the message is told with.
+        args: The message's arguments.
 
     Raises:
-        TypeError: If the method is no message of the actor, or the seconds are none.
+        TypeError: If the method is not a handler of the actor, or a delay is invalid.
     """
     message = timer_message(cell, first, every, method)
     loop = cell.host.loop
@@ -63,7 +63,7 @@ def timer_message(cell: Cell, first: float, every: float | None, method: Callabl
     """Return the message that a timer of these arguments tells.
 
     Raises:
-        TypeError: If the method is no message of the actor, or the seconds are none.
+        TypeError: If the method is not a handler of the actor, or a delay is invalid.
     """
     message = cell.kind.actor.messages.get(getattr(method, "__name__", ""))
     owner = getattr(method, "__self__", None)

@@ -1,1 +1,1 @@
-"""Actors whose state is stored, and each of whose turns is a transaction."""
+"""Durable actors: their state is stored, and each turn is a transaction. Start reading at `durable_cell`."""

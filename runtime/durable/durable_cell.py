@@ -1,18 +1,16 @@
-"""A cell of a durable actor: it claims the actor's row, and each of its turns is a transaction.
+"""The cell of a durable actor, which claims the actor's row and runs each turn as a transaction.
 
-The activation begins with a claim, whose version is the actor's epoch. After each exclusive turn the state is
-packed; if that differs from what is stored, it is written over the version that this activation knows, and only
-then do the reply and the turn's effects leave. A turn that raises, or that cannot be saved, is undone: the state
-is unpacked anew from what was saved last.
+An activation starts with a claim, whose version becomes the actor's epoch. After each exclusive turn the state is
+encoded and, if it changed, written on condition that the row's version is unchanged. Only then are the reply and the
+turn's effects released. A turn that raises or cannot be saved is rolled back by decoding the last saved state.
 
-What a failed write does to the activation:
+After a failed write:
 
-* surely not written, and nobody else has the row: the call fails, the activation goes on;
-* fenced, or nobody knows: the activation is *spent*. The next message claims the row anew, which also fences
-  the write that may still be on its way, and reads what became of it.
+* If it was certainly not applied and the claim still holds, the call fails and the activation continues.
+* If it was fenced or its outcome is unknown, the activation is *stale*. The next message claims the row again, which
+  fences any write still in flight and reads the actual state.
 
-A claim that the store refuses fails the calls that wait, and is tried again with the next: a store that is away
-ends no actor.
+A failed claim fails the waiting calls and is retried with the next call, so a store outage ends no actor.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
 from ..activation.context import ActivationContext, open_transaction
 from ..activation.envelope import Envelope
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
-from ..activation.outcomes import fitting
+from ..activation.outcomes import classify_error
 from ..activation.runner import DONE, Suspended
 from ..stores import Claimed, Reply, Write, Written
 from .inline_save import InlineSave, Raised
@@ -62,16 +60,11 @@ if TYPE_CHECKING:
 
 __all__ = ["DurableCell"]
 
-FORMAT = 1
-"""The version of what is around a stored state."""
-
 RETRY = 0.25
-"""Seconds until a claim that was refused is tried again."""
+"""Seconds before a failed claim is retried."""
 
 VIEW_WAIT = 1.0
-"""Seconds to wait for a newer view, when one has claimed the row."""
-
-_NONE: list[Any] = []
+"""Seconds to wait for a newer view when the row was claimed under one."""
 
 Stored = tuple[Any, dict[str, Reminder]]
 
@@ -82,13 +75,13 @@ class DurableCell(Cell):
     __slots__ = (
         "_claimed",
         "_form",
-        "_is_spent",
+        "_is_stale",
         "_is_stored",
         "_node_store",
         "_operation",
+        "_replies_since_prune",
         "_row",
         "_saved",
-        "_since_kept",
         "_ver",
         "is_saving",
         "reminders",
@@ -105,24 +98,24 @@ class DurableCell(Cell):
         self._row = self._node_store.row_of(kind.actor, key)
         self._form = self._node_store.form_of(kind.actor)
         self._claimed: Claimed | None = None
-        self._is_spent = False
-        """Whether the row may be another's by now, or hold what this activation does not know."""
+        self._is_stale = False
+        """Whether another activation may own the row, or its content is unknown."""
         self._operation = 0
         self._ver = 0
         self._saved = b""
-        """What `_packed` returned at the last save, or at the beginning."""
+        """The encoded state as of the last save, or of the start."""
         self._is_stored = False
-        self._since_kept = KEEP_ROUND
-        """Remembered replies since older ones were forgotten; the first write of an activation looks after it."""
+        self._replies_since_prune = KEEP_ROUND
+        """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
 
     # ---- beginning -------------------------------------------------------------------------------
 
     async def _prepare(self) -> bool:
-        """Claim the row; False if there is nothing to begin with now."""
+        """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
-        self._is_spent = False
+        self._is_stale = False
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
-            self.retire("leaving")  # only a reminder has woken it, and that waits in the store for the next owner
+            self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
         try:
             self._claimed = await self._claim()
@@ -138,10 +131,10 @@ class DurableCell(Cell):
         return self._claimed is not None
 
     async def _claim(self) -> Claimed | None:
-        """Claim the row; None if this activation has to go.
+        """Claim the row; return None if the cell is retiring.
 
         Raises:
-            StoreError: If the store is away, or another node has claimed the row in a view that does not come here.
+            StoreError: If the store is unavailable, or the row was claimed under a view that does not arrive in time.
         """
         end = monotonic() + VIEW_WAIT
         while self.retiring is None:
@@ -162,15 +155,15 @@ class DurableCell(Cell):
     def _next_epoch(self) -> int:
         assert self._claimed is not None, "an actor is made after its row was claimed"
         self._ver = self._claimed.ver
-        # Names this activation's writes: drawing for each would cost a system call.
+        # Write ids are a random prefix plus a counter, which avoids a system call per write.
         self._operation = int.from_bytes(os.urandom(10), "big") << 48
         return self._ver
 
-    def door(self) -> DurableDoor:
-        """Return what stands behind the actor's context."""
-        return DurableDoor(self)
+    def door(self) -> DurableContext:
+        """Create the object that implements the actor's `Context`."""
+        return DurableContext(self)
 
-    def _furnish(self, actor: Actor) -> None:
+    def _load_state(self, actor: Actor) -> None:
         """Give a new actor its state."""
         claimed, self._claimed = self._claimed, None
         assert claimed is not None
@@ -180,7 +173,7 @@ class DurableCell(Cell):
             durable.state, self.reminders.known = durable.initial_state(), {}
         else:
             durable.state, self.reminders.known = self._unpacked(claimed.payload, claimed.schema, durable)
-        # A state of an older form is not written before it changes; until then it is undone to this.
+        # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self._saved = self._packed(durable)
         self.reminders.arm()
 
@@ -190,8 +183,8 @@ class DurableCell(Cell):
         await self._transact(actor.on_start(), turn[2])
 
     async def run_on_stop(self, actor: Actor, reason: str) -> None:
-        """Run `on_stop`, and save what it changed; not after a failure, when nothing of it is to be kept."""
-        if self._is_spent or reason == "failed":
+        """Run `on_stop` and save its changes, unless the actor has failed or the activation is stale."""
+        if self._is_stale or reason == "failed":
             await actor.on_stop(reason)
             return
         turn = current_turn.get()
@@ -202,14 +195,14 @@ class DurableCell(Cell):
     # ---- turns -----------------------------------------------------------------------------------
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
-        """See `Cell.run_now`; what the handler has changed is saved without a task, if the store can.
+        """Start a turn inline like `Cell.run_now`, and save it without a task if the store supports that.
 
-        Whatever does not end well, or at once, goes on in the runner, as any other turn.
+        A turn that raises, suspends or has effects continues in the runner.
         """
         host, actor, runners = self.host, self.actor, self.host.runners
         if (
             actor is None
-            or self._is_spent
+            or self._is_stale
             or self.side is not None
             or self.retiring is not None
             or self.queue
@@ -231,7 +224,7 @@ class DurableCell(Cell):
             yielded = runners.begin(runner, turn, message.function(actor, *envelope[1]))  # type: ignore[misc]
         except BaseException as error:
             runner.renew()
-            begun = Raised(fitting(self, message, error))
+            begun = Raised(classify_error(self, message, error))
         else:
             if yielded is DONE and not (self.cancelling or transaction.has_effects or transaction.is_deleting):
                 ended = self._save_now(runner, actor)
@@ -242,10 +235,10 @@ class DurableCell(Cell):
         return SUSPENDED
 
     def _save_now(self, runner: Runner, actor: Actor) -> Any:
-        """End a turn whose handler has ended.
+        """Save an inline turn whose handler has returned.
 
         Returns:
-            As `run_now`; `NOT_NOW` if its state is to be saved by a task.
+            The same as `run_now`; `NOT_NOW` if the runner must do the save.
         """
         begin = self._node_store.begin
         if begin is None or runner.is_woken:
@@ -254,51 +247,51 @@ class DurableCell(Cell):
             payload = self._packed(actor)  # type: ignore[arg-type]
             write = None if payload == self._saved else self._next_write(payload)
         except (CodecError, TypeError, StoreError):
-            return NOT_NOW  # there it is said to whom it belongs
+            return NOT_NOW  # the runner hits the same error and reports it
         if write is None:
-            return self.concluded(runner)
+            return self.finish_inline(runner)
         saving = InlineSave(self, runner, write)
         self.is_saving = True
         begin(write, saving)
-        return saving.given()
+        return saving.inline_result()
 
     def saved(self, write: Write) -> None:
-        """A write of this turn is done that was begun without a task."""
+        """Record that an inline save was committed."""
         self.is_saving = False
         self._ver += 1
         self._saved, self._is_stored = cast("bytes", write.payload), True
         self._node_store.saved()
 
-    async def settled(self, write: Write, first: Awaitable[Written]) -> None:
-        """Wait for such a write in a task."""
+    async def finish_save(self, write: Write, first: Awaitable[Written]) -> None:
+        """Finish an inline save in the runner. `first` is the result of its first attempt."""
         await self.commit(write, first)
         self._saved, self._is_stored = cast("bytes", write.payload), True
 
-    def concluded(self, runner: Runner) -> Any:
-        """End a turn that is saved; return its value."""
+    def finish_inline(self, runner: Runner) -> Any:
+        """End a saved inline turn and return the handler's result."""
         self.transaction = None
         self.reminders.arm_again()
         value, runner.value = runner.value, None
         self._over(runner)
         return value
 
-    async def _special(self, envelope: Envelope) -> Any:
-        """Run a turn; all turns of a durable actor come here."""
+    async def _run_handler(self, envelope: Envelope) -> Any:
+        """Run any turn that was not started inline."""
         message, args, kwargs, sink, *_ = envelope
         options = message.options
         if options.read_only:
-            return await super()._special(envelope)
+            return await super()._run_handler(envelope)
         if isinstance(sink, Remembered):
             return await self._once(sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             await self._tick(name, envelope)
             return None
         if kwargs or options.timeout is not None:
-            return await self._transact(super()._special(envelope), envelope)
+            return await self._transact(super()._run_handler(envelope), envelope)
         try:
             running = message.function(self.actor, *args)  # type: ignore[misc]
         except TypeError as error:
-            raise fitting(self, message, error) from None
+            raise classify_error(self, message, error) from None
         return await self._transact(running, envelope)
 
     async def _once(self, sink: Remembered, envelope: Envelope) -> Any:
@@ -307,7 +300,7 @@ class DurableCell(Cell):
         key = reply_key(method, sink.key)
         found = await self._node_store.reply(self._row, key)
         if found is None:
-            return await self._transact(super()._special(envelope), envelope, key)
+            return await self._transact(super()._run_handler(envelope), envelope, key)
         arguments, value = self._node_store.codec.unpack(found)
         if arguments != sink.arguments:
             raise CallError(
@@ -320,24 +313,24 @@ class DurableCell(Cell):
         return value
 
     async def _transact(self, running: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
-        """Run something as the transaction that the present turn is.
+        """Run a handler or hook as the current turn's transaction.
 
         Args:
-            running: The coroutine of a handler or a hook, of which nothing has run.
+            running: The coroutine, not yet started.
             envelope: The turn's message.
-            once: What its reply is to be remembered by.
+            once: The key under which to store the reply, if any.
         """
         self.transaction = Transaction((self, self.turn, envelope))
         return await self._resumed(running, envelope, once)
 
     async def _resumed(self, begun: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
-        """Go on with the present turn, whose transaction is there, to its end."""
+        """Await the rest of the open transaction's handler, then save or roll back."""
         transaction = self.transaction
         assert transaction is not None, "a turn that has begun is a transaction"
         try:
             value = await begun
             if self.cancelling == self.turn:
-                await asyncio.sleep(0)  # a cancel that came in the handler's last step: it is raised here
+                await asyncio.sleep(0)  # raises a cancellation that arrived during the handler's last step
             await self._save(transaction, self._reply(once, envelope, value) if once is not None else None)
         except BaseException:
             self.transaction = None
@@ -348,22 +341,22 @@ class DurableCell(Cell):
         return value
 
     def _reply(self, once: str, envelope: Envelope, value: Any) -> Reply:
-        """Return a reply to remember.
+        """Encode a reply for storage under its idempotency key.
 
         Raises:
-            CodecError: If it cannot be kept: then the call did not happen.
+            CodecError: If it cannot be encoded. The turn is then rolled back.
         """
         sink = cast("Remembered", envelope[3])
         try:
             packed = self._node_store.codec.pack([sink.arguments, value])
         except CodecError as error:
             raise CodecError(
-                f"{self.name}.{envelope[0].name} was undone, for its reply cannot be stored with its key: {error}"
+                f"{self.name}.{envelope[0].name} was undone because its reply cannot be stored with its key: {error}"
             ) from error
         return Reply(once, packed, time.time() + KEEP)
 
     async def _save(self, transaction: Transaction, reply: Reply | None = None) -> None:
-        """Write what has changed, and let the turn's effects go."""
+        """Write the state if it has changed, then release the turn's effects."""
         payload = self._packed(self.actor)  # type: ignore[arg-type]
         is_deletion = transaction.is_deleting and payload == self._initial()
         if is_deletion or payload != self._saved or reply is not None:
@@ -375,11 +368,7 @@ class DurableCell(Cell):
             await transaction.release()
 
     async def _write(self, payload: bytes | None, reply: Reply | None) -> None:
-        """Write the row.
-
-        Raises:
-            StoreError: If it was not, or nobody knows; the activation is spent unless it was surely not.
-        """
+        """Write a state and a reply to the row; see `commit` for errors."""
         await self.commit(self._next_write(payload, reply))
 
     def _next_write(self, payload: bytes | None, reply: Reply | None = None) -> Write:
@@ -396,11 +385,11 @@ class DurableCell(Cell):
             )
         keep = None
         if reply is not None:
-            self._since_kept += 1
-            if self._since_kept >= KEEP_ROUND:
-                self._since_kept, keep = 0, REMEMBERED_MAX
+            self._replies_since_prune += 1
+            if self._replies_since_prune >= KEEP_ROUND:
+                self._replies_since_prune, keep = 0, REMEMBERED_MAX
         if payload == self._saved and not self._is_stored:
-            payload = None  # only a reply is new: the state is still what everyone begins with
+            payload = None  # only the reply is new; the state is still the initial one
         due = self.reminders.due()
         replies = () if reply is None else (reply,)
         self._operation += 1
@@ -409,52 +398,52 @@ class DurableCell(Cell):
         )
 
     async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """Have a row written; `first` is what comes of the first try, if that has begun.
+        """Commit a write. `first` is the result of the first attempt, if that was already started.
 
         Raises:
-            StoreError: If it was not written, or nobody knows; the activation is spent unless it was surely not.
+            StoreError: If the write failed. If it was fenced or its outcome is unknown, the activation becomes stale.
         """
         self.is_saving = True
         try:
             await self._node_store.write(write, first)
         except StoreError as error:
-            self._is_spent = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
+            self._is_stale = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
             what = f"{self.name} could not save what it did: {error.args[0]}"
             if error.certainty is NOT_SENT:
                 what += ". The turn is undone: the call can be made again"
             raise self._failure(what, type(error), error.certainty) from error
         except BaseException:
-            self._is_spent = True
+            self._is_stale = True
             raise
         finally:
             self.is_saving = False
         self._ver += 1
 
     def _undo(self) -> None:
-        """Put back the state of the last save."""
-        if self.actor is None or self._is_spent:
-            return  # it never began, or is about to go
+        """Roll back to the last saved state."""
+        if self.actor is None or self._is_stale:
+            return  # the actor never started, or is about to end
         actor = cast("DurableActor[Any]", self.actor)
         try:
             actor.state, self.reminders.known = self._unpacked(self._saved, self._form.schema, actor)
-        except StoreError as error:  # its class cannot make again what it let be packed
-            self._is_spent = True
+        except StoreError as error:  # the state's class rejects the values that were saved
+            self._is_stale = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
         self.reminders.arm()
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
-        """Give an error to whom it belongs; a spent activation goes in any case, so that the next one claims.
+        """Handle a turn's error like `Cell.raised`, and end a stale activation so that the row is claimed again.
 
-        That a keyed actor was fenced is no failure of its own: the next one begins at once, without a backoff.
+        For a keyed actor, being fenced does not count as a failure: it is reactivated without a backoff.
         """
-        if not self._is_spent:
+        if not self._is_stale:
             return super().raised(envelope, error)
         sink = envelope[3]
         if self.spawn_state is not None:
             if not super().raised(envelope, error):
                 self.host.failed(self, error, envelope)
             return True
-        self.host.log.warning("an activation is over, for its row may be another's", actor=self.name, error=str(error))
+        self.host.log.warning("an activation ends because another may own its row", actor=self.name, error=str(error))
         if sink is not None:
             sink.fail(envelope[4], error)
         else:
@@ -462,41 +451,28 @@ class DurableCell(Cell):
         self.retire("moved")
         return False
 
-    # ---- what is stored --------------------------------------------------------------------------
+    # ---- encoding --------------------------------------------------------------------------------
 
     def _packed(self, actor: DurableActor[Any]) -> bytes:
-        """Return what is stored of the state and its reminders."""
-        codec, content = self._node_store.codec, None
+        """Encode the state and the reminders; errors name this actor."""
         try:
-            content = self._form.content(actor.state)
-            reminders = self.reminders.parts() if self.reminders.known else _NONE
-            return codec.pack([FORMAT, content, reminders])
+            return self._form.pack(actor.state, self.reminders.known)
         except (CodecError, TypeError) as error:
-            why = codec.explain(content, "self.state") if isinstance(error, CodecError) else error
-            raise type(error)(f"{self.name}: its state cannot be stored: {why}") from error
+            raise type(error)(f"{self.name}: its state cannot be stored: {error}") from error
 
     def _initial(self) -> bytes:
-        actor = cast("DurableActor[Any]", self.actor)
-        return self._node_store.codec.pack([FORMAT, self._form.content(actor.initial_state()), _NONE])
+        return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state(), {})
 
     def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> Stored:
-        """Return the state and the reminders that were stored.
-
-        Raises:
-            StoreError: If they cannot be had.
-        """
+        """Decode the state and the reminders, or raise a `StoreError` that names this actor."""
         try:
-            version, content, reminders = self._node_store.codec.unpack(payload)
-            if version != FORMAT:
-                raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
-            found = {one.name: one for one in map(Reminder.from_parts, reminders)}
-            return self._form.state(content, schema, actor), found
+            return self._form.unpack(payload, schema, actor)
         except StoreError as error:
             raise self._failure(f"{self.name}: {error.args[0]}") from error
         except (CodecError, TypeError, ValueError) as error:
             raise self._failure(
                 f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
-                f"mend or delete the row in the store"
+                f"repair or delete the row in the store"
             ) from error
 
     def _failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
@@ -509,7 +485,7 @@ class DurableCell(Cell):
         transaction = self.transaction
         if transaction is None or transaction is not open_transaction():
             raise RuntimeError(
-                f"context.{what} belongs into a handler or hook of {self.name} that is not read_only, before it ends"
+                f"context.{what} must be called during a handler or hook of {self.name} that is not read_only"
             )
         return transaction
 
@@ -539,7 +515,7 @@ class DurableCell(Cell):
             )
         if not self._node_store.is_readable(self._row):
             raise TypeError(f"the key of {self.name} is too long for reminders: use a digest of it")
-        codec = self._node_store.codec  # what is stored is no pickle
+        codec = self._node_store.codec  # the store's codec never pickles
         try:
             args = cast("tuple[Any, ...]", codec.copy(args))
         except CodecError:
@@ -554,7 +530,7 @@ class DurableCell(Cell):
     # ---- reminders ---------------------------------------------------------------------------------
 
     async def _tick(self, name: str, envelope: Envelope) -> None:
-        """Run a reminder's tick, and save with it when the next one is."""
+        """Run a reminder's tick, and save its next due time in the same transaction."""
         reminders, now = self.reminders, time.time()
         try:
             reminder = reminders.due_by(name, envelope, now)
@@ -562,18 +538,18 @@ class DurableCell(Cell):
                 return
 
             async def run() -> Any:
-                reminders.went_off(reminder, now)
+                reminders.advance(reminder, now)
                 if reminder.is_skipped(now):
                     return None
-                return await super(DurableCell, self)._special(envelope)
+                return await super(DurableCell, self)._run_handler(envelope)
 
             await self._transact(run(), envelope)
-            reminders.worked(name)
+            reminders.succeeded(name)
         except Exception as error:
             failures = self.kind.actor.failures
-            if self._is_spent or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
+            if self._is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
                 raise
-            # It is undone, and still due. The actor goes on: its other reminders and its callers do not wait for this.
+            # The tick was rolled back and is still due. Callers and other reminders do not wait for its retry.
             pause = round(reminders.failed(name), 3)
             what = "a reminder's message failed, and is told again after a pause"
             self.host.log.error(
@@ -583,17 +559,17 @@ class DurableCell(Cell):
             reminders.ended(name)
 
     def refuse_rest(self, make: Callable[[Envelope], RingcastError]) -> None:
-        """Answer all that still waits with an error; ticks are nobody's messages, and are fired again later."""
-        self.reminders.put_off(RETRY)
+        """Fail all waiting messages. Reminder ticks are fired again later instead."""
+        self.reminders.postpone(RETRY)
         super().refuse_rest(make)
 
     def take_rest(self) -> list[Envelope]:
-        """Return what still waits; ticks are fired by the next owner."""
+        """Remove and return the waiting messages, except reminder ticks, which the next owner fires."""
         self.reminders.forget_ticks()
         return super().take_rest()
 
     def cancel_timers(self) -> None:
-        """End the timers of this activation; what is due soon is left to the node."""
+        """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""
         super().cancel_timers()
         self.reminders.disarm()
         due = self.reminders.due_again()
@@ -601,13 +577,13 @@ class DurableCell(Cell):
             self._node_store.expect(self.kind, self.key, due)
 
 
-class DurableDoor(ActivationContext):
-    """What stands behind the context of a durable actor."""
+class DurableContext(ActivationContext):
+    """Implements the `Context` of a durable actor."""
 
     __slots__ = ("_durable",)
 
     def __init__(self, cell: DurableCell) -> None:
-        """Stand before one activation."""
+        """Bind to the activation in `cell`."""
         super().__init__(cell)
         self._durable = cell
 
@@ -620,9 +596,9 @@ class DurableDoor(ActivationContext):
         await self._durable.delete_state()
 
     async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
-        """Keep a reminder with the state."""
+        """Store a reminder with the state."""
         await self._durable.remind(name, when, method, args)
 
     async def forget(self, name: str) -> bool:
-        """Keep a reminder no longer."""
+        """Remove a reminder; return whether it existed."""
         return await self._durable.forget(name)

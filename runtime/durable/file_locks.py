@@ -1,12 +1,12 @@
-"""Which nodes of this machine use a file: each holds slots, by locks of the operating system.
+"""Tracks which nodes of this machine use a store file, by means of POSIX locks.
 
-Beside the file lies another one, ``….db-use``, with a slot for each durable class of a node: its description, and a
-lock on one byte. The system lets go of a lock when its process ends, however it ends. So the node of a locked slot
-lives, nothing has to be renewed, and one that was killed a moment ago is in nobody's way. Whoever looks at the slots or
-takes one holds the lock on the first byte meanwhile. The last node to leave deletes the file.
+A companion file, ``….db-use``, has one slot per node and durable class. A slot holds the node's description and a
+one-byte lock. The system releases locks when a process ends, so a locked slot means a live node: nothing needs
+renewing, and a killed node blocks no successor. The lock on the first byte guards reading and taking slots. The last
+node to leave deletes the file.
 
-The locks are those of POSIX, by process: a child that was forked does not hold its parent's. For the same reason the
-nodes of one process have one open file, for all its locks go with the first of them that is closed.
+POSIX locks belong to a process, and a forked child does not inherit them. Closing any descriptor of a file releases all
+of the process's locks on it, so the nodes of one process share one descriptor.
 """
 
 from __future__ import annotations
@@ -36,28 +36,28 @@ class InUseError(Exception):
     """Nodes of another cluster use the store."""
 
     def __init__(self, other: StoreUser) -> None:
-        """Keep the description of one of them."""
+        """Record the description of one conflicting node."""
         super().__init__(other)
         self.other = other
 
 
 class _SlotFile:
-    """The file of slots, as this process has it open."""
+    """This process's handle on a slot file."""
 
     def __init__(self, path: Path, like: Path) -> None:
         self.path = path
         self.process = os.getpid()
         self.mine: dict[int, tuple[StoreUser, Callable[[], bool]]] = {}
-        """The slots of this process, by number: the node, and what tells whether it lives."""
+        """This process's slots by number: the node's description and its liveness check."""
         self.handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        with contextlib.suppress(OSError):  # as SQLite does with its log: who may use the one may use the other
+        with contextlib.suppress(OSError):  # copy the database's permissions, as SQLite does for its log
             found = os.stat(like)
             os.fchmod(self.handle, stat.S_IMODE(found.st_mode) & 0o666)
             if os.geteuid() == 0:
                 os.fchown(self.handle, found.st_uid, found.st_gid)
 
     def is_there(self) -> bool:
-        """Return whether the path still leads to the open file: the last one to leave takes it away."""
+        """Return whether the path still refers to the open file. The last node to leave deletes it."""
         try:
             return os.path.samestat(os.stat(self.path), os.fstat(self.handle))
         except OSError:
@@ -67,7 +67,7 @@ class _SlotFile:
         end = time.monotonic() + _PATIENCE
         while not self._lock(0):
             if time.monotonic() > end:
-                raise OSError(f"{self.path} is held by a process that stands still")
+                raise OSError(f"{self.path} is locked by a stalled process")
             time.sleep(0.001)
 
     def unlock_all(self) -> None:
@@ -134,7 +134,7 @@ def _opened(path: Path, file: Path) -> _SlotFile:
     """Return the open file, with the lock on all slots."""
     while True:
         table = _files.get(path)
-        if table is None or table.process != os.getpid():  # what a parent has open is not this process's
+        if table is None or table.process != os.getpid():  # a handle inherited through fork holds no locks
             table = _files[path] = _SlotFile(path, file)
         try:
             table.lock_all()
@@ -156,13 +156,13 @@ class Slot:
     """The slot of one node."""
 
     def __init__(self, file: Path, number: int) -> None:
-        """Be the slot of that number; see `take_slot`."""
+        """Refer to an occupied slot; see `take_slot`."""
         self._file = file
         self._number = number
         self._process = os.getpid()
 
     def renew(self, user: StoreUser) -> None:
-        """Change the description, if it is another one now."""
+        """Rewrite the description if it has changed."""
         table = _files.get(_beside(self._file))
         if table is None or self._number not in table.mine or table.mine[self._number][0] == user:
             return
@@ -171,7 +171,7 @@ class Slot:
                 table.occupy(self._number, user, table.mine[self._number][1])
 
     def leave(self) -> None:
-        """Let go of it; any number of times."""
+        """Release the slot. Further calls do nothing."""
         number, self._number = self._number, 0
         if number and self._process == os.getpid():
             with contextlib.suppress(OSError), _locked(self._file) as table:
@@ -179,18 +179,18 @@ class Slot:
 
 
 def take_slot(file: Path, user: StoreUser, is_alive: Callable[[], bool]) -> Slot:
-    """Take a slot beside those of the nodes that use a file.
+    """Register a node as a user of a file.
 
     Args:
-        file: What is used; it need not be there, its folder must.
-        user: The newcomer.
-        is_alive: Tells whether the newcomer lives, where its process does.
+        file: The store file. Only its directory must exist.
+        user: The node's description.
+        is_alive: Returns whether the node still runs, for other nodes of the same process.
 
     Raises:
-        InUseError: If others use rows of the same class, and the newcomer can be a member with none of them.
-        OSError: If there can be no locks here.
+        InUseError: If other nodes use rows of the same class, and this node can join none of them.
+        OSError: If locking is not possible.
     """
-    file = Path(os.path.realpath(file))  # a program may go to another folder before it leaves
+    file = Path(os.path.realpath(file))  # the working directory may change before the slot is released
     with _locked(file) as table:
         slots = table.slots()
         there = [other for _, other in slots if other is not None and other.actor in ("", user.actor)]

@@ -1,8 +1,7 @@
-"""A turn of a durable actor that has ended where it began, while its state is saved: it needs no task.
+"""Saves an inline turn of a durable actor by callback, without waking a task.
 
-The runner in which the handler ran is kept for it, parked. If the save is done, the reply leaves, and the runner is
-free. Whatever else happens is dealt with in the runner, by the code that deals with all other turns: it is woken to
-wait for the save, and finds it refused, unknown, or itself cancelled.
+The turn's runner stays parked and reserved. If the write commits, the reply is sent and the runner is freed. If the
+write fails, its outcome is unknown, or the turn is cancelled, the runner wakes and handles that as for any other turn.
 """
 
 from __future__ import annotations
@@ -23,32 +22,32 @@ __all__ = ["InlineSave", "Raised"]
 
 
 class InlineSave:
-    """One such turn. It is what the store tells, and what the runner may have to await."""
+    """One pending save: a callback for the store, and an awaitable for the runner if it is woken."""
 
     __slots__ = ("_answer", "_cell", "_is_begun", "_runner", "_value", "_write")
 
     def __init__(self, cell: DurableCell, runner: Runner, write: Write) -> None:
-        """Keep the runner, whose `value` is the handler's, until the write is done."""
+        """Reserve the runner, which holds the handler's result, until the write completes."""
         self._cell = cell
         self._runner = runner
         self._write = write
         self._answer: asyncio.Future[Written] | None = None
-        """What the runner waits for, once it is woken."""
+        """The write's result, which the runner awaits once it is woken."""
         self._is_begun = False
         """Whether `run_now` has returned."""
         self._value: Any = SUSPENDED
         runner.kept_for = self
 
-    def given(self) -> Any:
-        """Return what the turn has come to by now: its value, or `SUSPENDED`."""
+    def inline_result(self) -> Any:
+        """Return the result for `run_now`: the handler's value if already saved, otherwise `SUSPENDED`."""
         self._is_begun = True
         return self._value
 
     def __call__(self, written: Written | None, error: Exception | None, /) -> None:
-        """Hear from the store."""
+        """Handle the store's result of the write."""
         cell, runner = self._cell, self._runner
         if self._answer is not None or cell.host.runners.is_closed:
-            return  # it was cancelled meanwhile, and what became of the write is the next activation's to find out
+            return  # the turn was cancelled; the next activation finds out whether the write was applied
         runner.kept_for = None
         transaction = cell.transaction
         assert transaction is not None, "the turn lasts until it is saved"
@@ -56,7 +55,7 @@ class InlineSave:
         if written is not None and written.outcome is Outcome.COMMITTED and not transaction.has_effects:
             sink, number = cell.current[3], cell.current[4]
             cell.saved(self._write)
-            value = cell.concluded(runner)
+            value = cell.finish_inline(runner)
             if not self._is_begun:
                 self._value = value
             elif sink is not None:
@@ -77,21 +76,21 @@ class InlineSave:
     def __await__(self) -> Generator[Any, Any, Any]:
         """Wait for the save; return the handler's value."""
         assert self._answer is not None, "the runner was woken"
-        yield from self._cell.settled(self._write, self._answer).__await__()
+        yield from self._cell.finish_save(self._write, self._answer).__await__()
         value, self._runner.value = self._runner.value, None
         return value
 
 
 class Raised:
-    """A turn whose handler has raised where it began."""
+    """An awaitable that re-raises, in the runner, the exception of an inline turn."""
 
     __slots__ = ("_error",)
 
     def __init__(self, error: BaseException) -> None:
-        """Keep what it raised."""
+        """Wrap the handler's exception."""
         self._error = error
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        """Raise it."""
+        """Raise the handler's exception."""
         raise self._error
         yield

@@ -1,9 +1,9 @@
-"""The durable side of a node: its store, how states are stored, and which reminders are due.
+"""A node's access to its store, and the polling for due reminders.
 
-The store is opened when the node starts, if one was named; the default one, a file, when the first durable
-actor needs it, or has left reminders there. While it is open the node looks every `LOOK` seconds for rows with
-reminders that are due soon. Whoever owns the actor by its view activates it then; two nodes that both believe
-so are set right by the claim. An actor that is active fires its reminders itself.
+A configured store is opened when the node starts. The default store, a file, is opened once a durable class is hosted
+or used. Every `POLL_INTERVAL` seconds the node queries the rows whose reminders are due soon, and activates the actors
+that it owns when they are due. If two nodes both consider themselves the owner, the claim decides. An active actor
+fires its own reminders.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ...actors.actor import ActorType, imported_types
 from ...actors.durable import DurableActor
 from ...actors.ref import is_spawned
 from ..stores import Claim, Claimed, Store, Told, Write, Written, commit
+from .row_format import RowFormat
 from .row_names import actor_of_row, row_id
 from .state_format import StateForm
 
@@ -36,25 +37,25 @@ if TYPE_CHECKING:
 __all__ = ["KEEP_ROUND", "NodeStore"]
 
 KEEP_ROUND = 256
-"""Remembered replies of one actor between two looks at whether there are too many."""
+"""The number of replies that an actor stores between two prunings of its oldest replies."""
 
-LOOK = 5.0
-"""Seconds between two looks for reminders that are due soon."""
+POLL_INTERVAL = 5.0
+"""Seconds between polls for reminders that are due soon."""
 
-AHEAD = 12.0
-"""Seconds that a look sees ahead; more than `LOOK`, so that none is late because a look was."""
+LOOKAHEAD = 12.0
+"""Seconds that a poll looks ahead. It exceeds `POLL_INTERVAL`, so that a late poll delays no reminder."""
 
 PAGE = 500
-"""Rows that one look asks for at a time."""
+"""Rows per query when polling for reminders."""
 
-PRUNE = 3600.0
-"""Seconds between two rounds of forgetting replies that have expired."""
+PRUNE_INTERVAL = 3600.0
+"""Seconds between deletions of expired replies."""
 
 _FIRST_WAIT, _LONGEST_WAIT = 0.1, 2.0
 
 
 class NodeStore:
-    """A node's store, and what the node does with it."""
+    """Opens a node's store, and performs the claims and writes of its durable actors."""
 
     def __init__(
         self,
@@ -67,25 +68,25 @@ class NodeStore:
         start_patience: float,
         user: Callable[[], StoreUser] | None = None,
     ) -> None:
-        """Belong to one node.
+        """Set up access to the store without opening it.
 
         Args:
-            host: Has the activations.
-            codec: Packs states; it must not allow pickle.
-            store: The store, or what makes the default one when it is needed.
-            max_state_bytes: The largest state.
-            patience: Seconds to find out what became of a write.
-            start_patience: Seconds that a named store may take to be there when the node starts.
-            user: Describes this node to others that want to use its store; None if the store is for all.
+            host: The node's activations.
+            codec: Encodes states; it must not allow pickle.
+            store: The configured store, or a factory for the default store.
+            max_state_bytes: The maximum size of an encoded state.
+            patience: Seconds allowed for determining the outcome of a write.
+            start_patience: Seconds to wait for a configured store when the node starts.
+            user: Describes this node to other users of the store; None disables the check for other clusters.
         """
         self.codec = codec
         self.max_state_bytes = max_state_bytes
         self.store_id: str | None = None
         """The id of the store, once it has been opened."""
         self.begin: Callable[[Write, Told[Written]], None] | None = None
-        """Begins a write without a task, if the store can; see `PromptStore`. Its outcome is its caller's to tell."""
+        """Starts a write without a task, if the store is a `PromptStore`. The caller reports the outcome."""
         self.on_opened: Callable[[str], None] = _ignore
-        """Is told the store's id when it has been opened, and an empty one if it is not the cluster's."""
+        """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self._host = host
         self._made: Store | None = None if callable(store) else store
         self._make = store if callable(store) else None
@@ -95,12 +96,12 @@ class NodeStore:
         self._opening = asyncio.Lock()
         self._user = user
         self._uses: dict[str, Use | None] = {}
-        """By what a durable class calls its rows; what is not here has not been touched."""
+        """This node's registrations, by the class's row name. No row of any other class has been accessed."""
         self._keeping: list[asyncio.Task[None]] = []
-        """What goes on saying so, of each use."""
+        """The tasks that maintain the registrations."""
         self._hosted: frozenset[str] = frozenset()
         self._is_other = False
-        self._forms: dict[ActorType, tuple[str, StateForm]] = {}
+        self._forms: dict[ActorType, tuple[str, RowFormat]] = {}
         self._expected: dict[tuple[str, Any], asyncio.TimerHandle] = {}
         self._look_again = asyncio.Event()
         self._log = get_logger("ringcast").bind(node=host.node_id)
@@ -109,13 +110,13 @@ class NodeStore:
     # ---- the store ---------------------------------------------------------------------------------
 
     async def start(self, hosted: frozenset[str]) -> None:
-        """Open a store that was named; the default one only if durable actors are hosted: it may have reminders.
+        """Open a configured store, or the default store if a durable class is hosted and so may have reminders.
 
         Args:
             hosted: The names of the classes that this node hosts.
 
         Raises:
-            StoreError: If a named store is not there within `start_patience` seconds.
+            StoreError: If a configured store is not available within `start_patience` seconds.
         """
         self._hosted = hosted
         if not self._is_named:
@@ -172,10 +173,10 @@ class NodeStore:
             return self._made
 
     async def _begin_uses(self, store: Store) -> None:
-        """Say that the hosted classes' rows are used, or close the store if some are not for this node."""
+        """Register as a user of the hosted classes' rows, and close the store if that fails."""
         names = {_row_name(actor) for actor in _durable(self._hosted)}
         try:
-            # Together: each may have to wait until it is known that nobody answers.
+            # Concurrently, because each registration may wait for a liveness probe to time out.
             found = await asyncio.gather(*(self._use_rows(store, name) for name in names), return_exceptions=True)
             for error in found:
                 if error is not None:
@@ -186,12 +187,12 @@ class NodeStore:
             raise
 
     async def _use_rows(self, store: Store, name: str) -> None:
-        """Say that the rows of a class are used.
+        """Register as a user of one class's rows.
 
         Raises:
-            StoreError: If they are not for this node.
+            StoreError: If another cluster uses them.
         """
-        from .store_use import begin_use  # a node without a store does without
+        from .store_use import begin_use  # imported late: a node without a store never needs it
 
         if (describe := self._user) is None:
             return
@@ -211,18 +212,18 @@ class NodeStore:
         await asyncio.gather(*(use.leave() for use in uses.values() if use is not None))
 
     def _check(self) -> None:
-        """Say which store this is, or that it is none for this cluster."""
+        """Compare the store's id with the cluster's, and report the result to `on_opened`."""
         view = self._host.kinds.view
         theirs = view.store if view is not None else ""
         is_other = self.store_id is not None and theirs not in ("", self.store_id)
         if is_other and not self._is_other:
-            self._log.error("durable actors cannot run here", error=self._otherwise(theirs))
+            self._log.error("durable actors cannot run here", error=self._mismatch_message(theirs))
         self._is_other = is_other
         if self.store_id is not None:
             self.on_opened("" if is_other else self.store_id)
 
-    def _otherwise(self, theirs: str) -> str:
-        from ...discovery.messages.agreement import other_store  # the membership has it by now
+    def _mismatch_message(self, theirs: str) -> str:
+        from ...discovery.messages.agreement import other_store  # already imported by the membership
 
         name = self._made.name if self._made is not None else "none"
         return f"node {self._host.node_id} has {name}: {other_store(self.store_id or '', theirs)}"
@@ -237,10 +238,10 @@ class NodeStore:
             await self._made.close()
 
     async def claim(self, row: str, lineage: str, view: int) -> Claimed | None:
-        """See `Store.claim`; besides, a `StoreError` if the members have another store, or others use the rows."""
+        """Call `Store.claim`. Raise `StoreError` if the cluster has another store, or another cluster uses the rows."""
         store = self._made if self.store_id is not None and self._made is not None else await self._opened()
         if self._is_other and (of_cluster := self._host.kinds.view) is not None:
-            raise StoreError(self._otherwise(of_cluster.store), certainty=NOT_SENT)
+            raise StoreError(self._mismatch_message(of_cluster.store), certainty=NOT_SENT)
         if self._user is not None and (name := json.loads(row)[0]) not in self._uses:  # imported after the start
             async with self._opening:
                 if name not in self._uses:
@@ -250,8 +251,8 @@ class NodeStore:
         return claimed
 
     async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """Write, and return when it is surely written; see `commit`."""
-        assert self._made is not None, "who writes has claimed"
+        """Write a row and wait until it is committed; see `commit`."""
+        assert self._made is not None, "a claim has opened the store"
         try:
             await commit(self._made, write, self._patience, first)
         except StoreError:
@@ -260,12 +261,12 @@ class NodeStore:
         self._counts["state_saves"] += 1
 
     def saved(self) -> None:
-        """Count a write that `begin` has begun, and that was done."""
+        """Count a committed write that was started with `begin`."""
         self._counts["state_saves"] += 1
 
     async def reply(self, row: str, key: str) -> bytes | None:
         """See `Store.reply`."""
-        assert self._made is not None, "who looks for a reply has claimed"
+        assert self._made is not None, "a claim has opened the store"
         found = await self._made.reply(row, key, time.time())
         self._counts["state_replays"] += found is not None
         return found
@@ -281,14 +282,14 @@ class NodeStore:
         return row_id(self._known(actor)[0], key)
 
     def is_readable(self, row: str) -> bool:
-        """Whether a row's actor can be found by its name."""
+        """Return whether the actor's key can be recovered from a row's name."""
         return actor_of_row(row) is not None
 
-    def form_of(self, actor: ActorType) -> StateForm:
-        """Return how a class's states are stored."""
+    def form_of(self, actor: ActorType) -> RowFormat:
+        """Return the format of a class's rows."""
         return self._known(actor)[1]
 
-    def _known(self, actor: ActorType) -> tuple[str, StateForm]:
+    def _known(self, actor: ActorType) -> tuple[str, RowFormat]:
         known = self._forms.get(actor)
         if known is None:
             cls: Any = actor.cls
@@ -297,26 +298,26 @@ class NodeStore:
                     "a durable class without name=: when it or its module is renamed, its rows are not found any more",
                     actor_class=f"{cls.__module__}:{cls.__qualname__}",
                 )
-            known = self._forms[actor] = _row_name(actor), StateForm(cls.__state_type__, cls.schema)
+            known = self._forms[actor] = (
+                _row_name(actor),
+                RowFormat(self.codec, StateForm(cls.__state_type__, cls.schema)),
+            )
         return known
 
     # ---- reminders ---------------------------------------------------------------------------------
 
     def view_changed(self) -> None:
-        """Look for reminders of actors that belong here now, and at which store the view names."""
+        """Poll for the reminders of newly owned actors, and check the store against the new view."""
         self._look_again.set()
         self._check()
 
     def expect(self, kind: Kind, key: Any, due: float) -> None:
-        """Activate an actor at a time, if it is still here then; later ones are found by a look.
+        """Activate an actor at the Unix time `due`, if this node still owns it then.
 
-        Args:
-            kind: Its class.
-            key: Its key.
-            due: Unix seconds.
+        Times more than `LOOKAHEAD` seconds away are left to a later poll.
         """
         wait = due - time.time()
-        if wait > AHEAD or is_spawned(key):
+        if wait > LOOKAHEAD or is_spawned(key):
             return
         name = kind.name, key
         if (before := self._expected.pop(name, None)) is not None:
@@ -335,25 +336,25 @@ class NodeStore:
             cell.start()
 
     async def _watch_reminders(self, store: Store) -> None:
-        """Look for reminders that are due soon, for ever."""
-        prune_at = monotonic() + PRUNE
+        """Poll for due reminders and delete expired replies, until cancelled."""
+        prune_at = monotonic() + PRUNE_INTERVAL
         while True:
             self._look_again.clear()
             try:
                 await self._look_for_due(store)
                 if monotonic() > prune_at:
-                    prune_at = monotonic() + PRUNE
+                    prune_at = monotonic() + PRUNE_INTERVAL
                     await store.prune(time.time())
             except StoreError as error:
-                self._log.warning("the store does not say which reminders are due", error=str(error))
+                self._log.warning("the query for due reminders failed", error=str(error))
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK):
+                async with asyncio.timeout(POLL_INTERVAL):
                     await self._look_again.wait()
 
     async def _look_for_due(self, store: Store) -> None:
         kinds = self._host.kinds
         last: tuple[float, str] | None = None
-        before = time.time() + AHEAD
+        before = time.time() + LOOKAHEAD
         while True:
             page = await store.due(before, last, PAGE)
             for due, row in page:
@@ -369,7 +370,7 @@ class NodeStore:
                 return
 
     def _actor(self, row_name: str) -> ActorType | None:
-        """Return the durable class, of those that are here, which calls its rows so."""
+        """Return the imported durable class with this row name, if any."""
         for actor in (*self._forms, *imported_types()):
             if actor.cls.__is_durable__ and _row_name(actor) == row_name:
                 return actor
@@ -377,7 +378,7 @@ class NodeStore:
 
 
 def _ignore(store_id: str) -> None:
-    """Nobody wants to know."""
+    """Do nothing; the default for `NodeStore.on_opened`."""
 
 
 def _has_durable(hosted: frozenset[str]) -> bool:
@@ -390,6 +391,6 @@ def _durable(hosted: frozenset[str]) -> list[ActorType]:
 
 
 def _row_name(actor: ActorType) -> str:
-    """Return what a class calls its rows: of a class that travels by value, a name that an edit does not change."""
+    """Return the class name used in rows. For a class sent by value it omits the digest, which edits change."""
     assert issubclass(actor.cls, DurableActor)
     return actor.options.name or (actor.name.partition("@")[0] if actor.by_value else actor.name)

@@ -1,15 +1,13 @@
-"""The reminders of one activation of a durable actor, and what fires them.
+"""The reminders of a durable actor, and the timer that fires them.
 
-Which reminders there are is state, saved and undone with the rest. The timer that waits for the next one belongs to the
-activation, and so do the ticks that it has put into the mailbox: a tick is named by its reminder, and there is one at a
-time of each.
+Reminders are saved and rolled back with the state. The timer belongs to the activation, as do the *ticks*, the messages
+that it queues. Each reminder has at most one tick pending.
 
-A reminder that is due and cannot be fired, or whose handler has failed, stays due. It is tried again after a *pause* of
-its own, which holds up neither the actor nor its other reminders. An activation that is about to go fires none: the
-next one does.
+A reminder that cannot be fired, or whose handler fails, stays due. It is retried after a pause that delays neither the
+actor nor its other reminders. A retiring activation leaves its reminders to the next one.
 
-A tick is *missed* if no node could fire it within `grace`. The next due time is saved in the transaction of the
-tick, so a tick runs again only if its turn was not saved.
+A tick is *missed* if no node could fire it within `GRACE`. The next due time is saved in the tick's transaction, so a
+tick repeats only if its turn was not saved.
 """
 
 from __future__ import annotations
@@ -32,47 +30,45 @@ if TYPE_CHECKING:
 __all__ = ["Reminders"]
 
 ALARM_MAX = 3600.0
-"""Seconds that the loop's timer is set ahead, at most: the wall clock may be put right meanwhile. Also the pause of a
-reminder whose message is gone: nothing but another version of the class will mend that."""
+"""The longest timer delay in seconds, because the wall clock may be adjusted meanwhile.
 
-UNLEASED = 0.5
-"""Seconds until it is looked again whether this node has a lease."""
+Also the retry pause of a reminder whose handler no longer exists, which only new code can fix.
+"""
+
+LEASE_POLL_INTERVAL = 0.5
+"""Seconds between attempts to fire while the node has no lease."""
 
 GRACE = 5.0
-"""Seconds that a tick may be late; of short periods half of one."""
+"""Seconds that a tick may be late without counting as missed; at most half its period."""
 
 
 class Reminders:
-    """See the module.
+    """The reminders of one activation.
 
     Attributes:
         known: The reminders, by name.
-        ticks: By reminder: its tick that waits in the mailbox, or runs.
+        ticks: The queued or running tick of each reminder, by name.
     """
 
     __slots__ = ("_cell", "_failures", "_pauses", "_timer", "known", "ticks")
 
     def __init__(self, cell: DurableCell) -> None:
-        """Know no reminder."""
+        """Start with no reminders."""
         self._cell = cell
         self.known: dict[str, Reminder] = {}
         self.ticks: dict[str, Envelope] = {}
         self._pauses: dict[str, float] = {}
-        """Until when a reminder is not fired, though it is due; monotonic seconds."""
+        """The monotonic time before which each paused reminder is not retried."""
         self._failures: dict[str, int] = {}
-        """How often its handler has failed in a row."""
+        """The number of consecutive failures of each reminder."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def parts(self) -> list[Any]:
-        """Return what is stored of the reminders."""
-        return [one.parts() for one in self.known.values()]
-
     def due(self) -> float | None:
-        """Return when the first one is due, Unix seconds."""
+        """Return the earliest due time in Unix seconds, if any."""
         return min(one.due for one in self.known.values()) if self.known else None
 
     def due_again(self) -> float | None:
-        """Return when the first one is to be fired, pauses included, Unix seconds."""
+        """Return the earliest firing time in Unix seconds, allowing for retry pauses."""
         return time.time() + min(map(self._wait, self.known.values())) if self.known else None
 
     def _wait(self, reminder: Reminder) -> float:
@@ -81,13 +77,13 @@ class Reminders:
         return max(wait, self._pauses.get(reminder.name, 0.0) - monotonic()) if self._pauses else wait
 
     def keep(self, reminder: Reminder) -> None:
-        """Keep a reminder; one that is there and says the same is not put off."""
+        """Add or replace a reminder. An identical periodic reminder keeps its due time."""
         if reminder.name not in self.known or not reminder.is_like(self.known[reminder.name]):
             self.known[reminder.name] = reminder
             self._pauses.pop(reminder.name, None)
 
     def arm(self) -> None:
-        """See that the next one is fired when it is due."""
+        """Set the timer for the next due reminder."""
         self.disarm()
         if self._cell.retiring is not None:
             return
@@ -97,12 +93,12 @@ class Reminders:
             self._timer = self._cell.host.loop.call_later(wait, self._fire)
 
     def arm_again(self) -> None:
-        """Do so after a turn, which may have changed them; most actors have none."""
+        """Reset the timer after a turn, which may have changed the reminders. Cheap if there are none."""
         if self.known or self._timer is not None:
             self.arm()
 
     def disarm(self) -> None:
-        """Fire nothing by itself."""
+        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -112,7 +108,7 @@ class Reminders:
         cell = self._cell
         self._timer = None
         if cell.retiring is None and monotonic() >= cell.host.gate.until_monotonic:
-            self._timer = cell.host.loop.call_later(UNLEASED, self._fire)
+            self._timer = cell.host.loop.call_later(LEASE_POLL_INTERVAL, self._fire)
             return
         for reminder in list(self.known.values()):
             if reminder.name in self.ticks or cell.retiring is not None or self._wait(reminder) > 0:
@@ -129,16 +125,16 @@ class Reminders:
         self.arm()
 
     def name_of(self, envelope: Envelope) -> str | None:
-        """Return the reminder whose tick a message is."""
+        """Return the reminder's name if the message is a tick, otherwise None."""
         return next((name for name, tick in self.ticks.items() if tick is envelope), None)
 
     def due_by(self, name: str, envelope: Envelope, now: float) -> Reminder | None:
-        """Return the reminder of a tick; None if it was forgotten, put off, or is another by now."""
+        """Return a tick's reminder; None if it was removed, postponed or replaced since the tick was queued."""
         reminder = self.known.get(name)
         return None if reminder is None or reminder.due > now or reminder.args is not envelope[1] else reminder
 
-    def went_off(self, reminder: Reminder, now: float) -> None:
-        """Keep in a reminder's place what follows its tick."""
+    def advance(self, reminder: Reminder, now: float) -> None:
+        """Advance a reminder to its next due time, or remove it if it fires only once."""
         following = reminder.after(now)
         if following is None:
             del self.known[reminder.name]
@@ -146,25 +142,25 @@ class Reminders:
             self.known[reminder.name] = following
 
     def failed(self, name: str) -> float:
-        """The handler of a tick has raised; return the seconds until it is tried again."""
+        """Record that a tick's handler raised; return the seconds until the retry."""
         failures = self._failures[name] = self._failures.get(name, 0) + 1
         cell = self._cell
         pause = cell.kind.actor.options.supervision.backoff.delay(failures, cell.host.rng)
         self._pauses[name] = monotonic() + pause
         return pause
 
-    def worked(self, name: str) -> None:
-        """It has not."""
+    def succeeded(self, name: str) -> None:
+        """Reset a reminder's backoff after a successful tick."""
         self._failures.pop(name, None)
         self._pauses.pop(name, None)
 
     def ended(self, name: str) -> None:
-        """A tick is over."""
+        """Clear a reminder's pending tick and reset the timer."""
         self.ticks.pop(name, None)
         self.arm()
 
     def forget_ticks(self) -> None:
-        """Take ticks out of the mailbox that an activation before has put there: this one fires its own."""
+        """Remove the pending ticks from the mailbox. Each activation fires its own."""
         ticks = list(self.ticks.values())
         self.ticks.clear()
         queue = self._cell.queue
@@ -172,7 +168,7 @@ class Reminders:
             for envelope in [one for one in queue if any(one is tick for tick in ticks)]:
                 queue.remove(envelope)
 
-    def put_off(self, seconds: float) -> None:
+    def postpone(self, seconds: float) -> None:
         """Take the ticks out of the mailbox, and fire them again after a pause, if this activation lives on."""
         if self.ticks:
             until = monotonic() + seconds
@@ -204,27 +200,27 @@ class Reminder:
 
     @classmethod
     def at(cls, name: str, when: At | Every, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
-        """Return a new one."""
+        """Create a reminder from its schedule."""
         if isinstance(when, At):
             return cls(name, when.seconds, None, "once", method, args)
         return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
 
     @classmethod
     def from_parts(cls, parts: list[Any]) -> Reminder:
-        """Return the one that was stored."""
+        """Create a reminder from its stored form."""
         name, due, every, misfire, method, args = parts
         return cls(name, due, every, misfire, method, tuple(args))
 
     def parts(self) -> list[Any]:
-        """Return what is stored of it."""
+        """Return the stored form."""
         return [self.name, self.due, self.every, self.misfire, self.method, list(self.args)]
 
     def is_like(self, other: Reminder) -> bool:
-        """Whether another one says the same, but for when it is due: saying it again does not put it off."""
+        """Return whether both reminders are periodic and equal apart from their due times."""
         return self.every is not None and replace(other, due=self.due) == self
 
     def is_skipped(self, now: float) -> bool:
-        """Whether the tick that is due is not to be made up for."""
+        """Return whether the due tick was missed and the misfire policy skips it."""
         if self.every is None or self.misfire != "skip":
             return False
         return now - self.due > min(GRACE, self.every / 2)

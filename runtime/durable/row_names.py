@@ -1,8 +1,7 @@
-"""Names of rows: an actor's class and key as the text that a store keeps, and back.
+"""Conversion between an actor's class and key and the name of its row.
 
-The text is JSON, so that people can read it and no two actors share one: ``["bank.Account","ann"]``. Parts of a key
-that JSON has no type for are tagged. What would be too long for an index of a database is named by its digest,
-and cannot be read back.
+Names are JSON, which is readable and unambiguous: ``["bank.Account","ann"]``. Key parts without a JSON type are tagged.
+A key too long for a database index is replaced by a digest and cannot be recovered.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from uuid import UUID
 __all__ = ["actor_of_row", "reply_key", "row_id"]
 
 ROW_BYTES_MAX = 1500
-"""Bytes of a row's name; PostgreSQL indexes at most 2,700 of a name and a reply's key together."""
+"""Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
 
 REPLY_BYTES_MAX = 1000
 
@@ -24,8 +23,8 @@ def row_id(class_name: str, key: Any) -> str:
     """Return the name of an actor's row.
 
     Args:
-        class_name: What the class calls its rows.
-        key: A key that `check_key` lets pass, or a spawned actor's.
+        class_name: The class name used in rows.
+        key: A key that `check_key` accepts, or the key of a spawned actor.
     """
     parts = [class_name, _plain(key)]
     text = json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
@@ -41,7 +40,7 @@ def row_id(class_name: str, key: Any) -> str:
 
 
 def actor_of_row(id: str) -> tuple[str, Any] | None:
-    """Return the class's name and the key of a row; None if its name is only a digest, or none of ours."""
+    """Return a row's class name and key; None if the name holds a digest or is malformed."""
     try:
         class_name, key = json.loads(id)
         return str(class_name), _key(key)
@@ -50,7 +49,7 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
 
 
 def reply_key(method: str, key: str) -> str:
-    """Return what a reply is remembered by: the method, and the caller's idempotency key."""
+    """Return the storage key of a reply, built from the method and the caller's idempotency key."""
     text = f"{method} {json.dumps(key)}"  # a method's name holds no blank
     if len(text) <= REPLY_BYTES_MAX:
         return text

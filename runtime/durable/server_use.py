@@ -1,13 +1,13 @@
-"""Who uses a durable class's rows on a server: a row that describes one such node, and an answer for whoever asks.
+"""Detects whether another cluster uses a durable class's rows on a database server.
 
-A server's rows are all that a store has (`stores.port`), and clocks of machines differ. So a newcomer that can be a
-member of the described node's cluster goes on at once. Any other asks: it leaves a question beside the row, for which
-each node that uses the store looks every `LOOK` seconds, by reading one value. If an answer comes within `PATIENCE`
-seconds, the store is in use; otherwise none of its nodes is there any more, and the newcomer's description replaces
-theirs. Nothing is written while nobody asks.
+One extra row describes a node that uses the class. A new node that can join that node's cluster proceeds at once. Any
+other node must find out whether the users are alive. A store offers only rows (`stores.interfaces`) and clocks differ,
+so it writes a probe, the *question*, for which every user polls each `LOOK` seconds. An answer within `PATIENCE`
+seconds means that the store is in use. Otherwise the new node replaces the description. Nothing is written while there
+is no probe.
 
-A node that was alone on its store, was killed, and starts again at once need not wait for that: on its own machine a
-lock tells that it is gone (`fileslots`). Nodes of release 0.1.0 leave no description, and hinder nobody.
+A sole user that is killed and restarted on the same machine skips the wait: a lock shows that its process has ended
+(`file_locks`). Nodes of release 0.1.0 write no description and block no other node.
 """
 
 from __future__ import annotations
@@ -31,20 +31,19 @@ from .store_user import NOBODY, StoreUser
 __all__ = ["ServerUse"]
 
 LOOK = 0.5
-"""Seconds between two looks for a question. Raising it makes newcomers wait longer."""
+"""Seconds between polls for a probe. Raising it makes new nodes wait longer."""
 
 PATIENCE = 3.0
-"""Seconds for an answer: a node whose loop is busy for as long is taken for gone."""
+"""Seconds to wait for an answer. A node whose loop is blocked for that long is considered gone."""
 
-_GOODBYE = 1.0
-"""Seconds that a node which leaves has for it; a store that is away holds nobody up."""
+_LEAVE_TIMEOUT = 1.0
+"""Seconds allowed for deleting the description, so that an unavailable store cannot block shutdown."""
 
 _PAUSE = 0.1
-"""Seconds between two looks for the answer."""
+"""Seconds between polls for the answer."""
 
 ROW = "ringcast:use"
-"""What stands in the rows' names in the place of a class, before the one whose users are described. Administrators read
-the names of all rows as JSON."""
+"""The class name of the description rows, whose key is the durable class. Like all row names, theirs are JSON."""
 
 _QUESTION, _ANSWER = "question", "answer"
 _FOREVER = 4_000_000_000.0
@@ -52,10 +51,10 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class ServerUse:
-    """What one node leaves in a store while it uses it."""
+    """One node's registration as a user of a class's rows on a server."""
 
     def __init__(self, store: Store, user: Callable[[], StoreUser], is_alive: Callable[[], bool]) -> None:
-        """Mean an open store; `user` returns the node's description as it is now."""
+        """Prepare to register in an open store. `user` returns the node's current description."""
         self._store = store
         self._user = user
         self._is_alive = is_alive
@@ -64,11 +63,11 @@ class ServerUse:
         self._row = row_id(ROW, user().actor)
 
     async def take(self) -> None:
-        """Return when the store may be used.
+        """Register this node, probing for other users if necessary.
 
         Raises:
-            InUseError: If others use it, and this node fits none of them.
-            StoreError: If the store is away.
+            InUseError: If live nodes use the rows and this node cannot join them.
+            StoreError: If the store is unavailable.
         """
         try:
             await self._take()
@@ -86,7 +85,7 @@ class ServerUse:
                 if await self._write(found, only.packed()):
                     return
             elif mine.may_join(other):
-                # From now on the other is not the only one, and its end tells nothing.
+                # The other node is no longer the sole user, so its lock must not stand for all users.
                 if not other.life or await self._write(found, mine.packed()):
                     return
             else:
@@ -100,22 +99,22 @@ class ServerUse:
                     return
 
     async def keep(self) -> None:
-        """Answer whoever asks, for ever."""
+        """Answer probes until cancelled."""
         while True:
             await asyncio.sleep(LOOK)
-            with contextlib.suppress(StoreError):  # who asks has no store either
+            with contextlib.suppress(StoreError):  # during an outage a probing node cannot reach the store either
                 await self._answer()
 
     async def leave(self) -> None:
-        """Delete the description, if no other node uses the store: it stands for all of them."""
+        """Delete the description if this node is the sole user. Otherwise it still represents the others."""
         if self._slot is None:
             return
         with contextlib.suppress(StoreError, TimeoutError):
-            async with asyncio.timeout(_GOODBYE):
-                await self._take_away()
+            async with asyncio.timeout(_LEAVE_TIMEOUT):
+                await self._delete_description()
         self._unlock_life()
 
-    async def _take_away(self) -> None:
+    async def _delete_description(self) -> None:
         found = await self._claim()
         found_user = None if found.payload is None else StoreUser.unpacked(found.payload)
         if found_user is not None and found_user.life and found_user.node == self._user().node:
@@ -129,17 +128,17 @@ class ServerUse:
             found = await self._claim()
             mine = self._user()
             other = None if found.payload is None else StoreUser.unpacked(found.payload)
-            # Whoever answers leaves its own description: that of a node that has gone may be of an earlier secret.
+            # Write this node's description: the stored one may be from a departed node with an older secret.
             life = other.life if other is not None and other.node == mine.node else ""
             if not await self._write(found, replace(mine, life=life).packed(), (_ANSWER, question), keep=1):
-                return  # somebody else has written: look again
+                return  # lost a race; retry at the next poll
         self._seen = question
 
     async def _ask(self, found: Claimed) -> bool:
-        """Return whether anybody answers, whoever it was that asked."""
+        """Write a probe; return whether any new answer appears, even one to another node's probe."""
         before = await self._store.reply(self._row, _ANSWER, 0.0)
         if not await self._write(found, found.payload, (_QUESTION, uuid.uuid4().bytes)):
-            return False  # others are about it at this moment: the caller looks again
+            return False  # lost a race; the caller reads the row again
         for _ in range(int(PATIENCE / _PAUSE)):
             await asyncio.sleep(_PAUSE)
             if await self._store.reply(self._row, _ANSWER, 0.0) != before:
@@ -159,9 +158,10 @@ class ServerUse:
         *,
         keep: int | None = None,
     ) -> bool:
-        """Write the description, and a question or an answer with it; `keep` takes away the question that is settled.
+        """Write the description, with an optional probe or answer; return whether it was committed.
 
-        Each look would find it again, for ever, and a server may write what it has found once more.
+        `keep` prunes a settled probe. Otherwise every poll would find it, and a server may rewrite each reply that it
+        finds.
         """
         replies = () if reply is None else (Reply(*reply, _FOREVER),)
         write = Write(self._row, found.ver, uuid.uuid4().bytes, 1, payload, None, replies, keep)
@@ -169,7 +169,7 @@ class ServerUse:
         return written.outcome is Outcome.COMMITTED
 
     def _lock_life(self, node: str) -> str:
-        """Hold a lock for as long as this process lives; return by what others of this machine find it."""
+        """Take a lock that shows this node is alive; return the boot id and the lock's path, or "" on failure."""
         self._unlock_life()
         with contextlib.suppress(OSError, InUseError):
             boot = _BOOT.read_text().strip()
@@ -185,7 +185,7 @@ class ServerUse:
 
 
 def _is_gone(other: StoreUser) -> bool:
-    """Return whether the other was alone, on this machine, and its process has ended; False if that is not known."""
+    """Return whether `other` is known to have been a sole user on this machine whose process has ended."""
     boot, _, file = other.life.partition(" ")
     try:
         is_here = bool(file) and boot == _BOOT.read_text().strip() and os.path.lexists(f"{file}-use")

@@ -1,10 +1,10 @@
-"""The form in which an actor's state is stored, and what becomes of states of other forms.
+"""The stored form of an actor's state, and migration from older schemas.
 
-A record (dataclass, pydantic model, msgspec Struct) is stored as its fields by name, without the name of its class:
-which class it is, the actor says, and the class may be renamed or moved. Any other state is stored as a value.
+A record (dataclass, pydantic model, msgspec Struct) is stored as its fields by name. The actor declares the class, so
+its name is not stored and it may be renamed or moved. Any other state is stored as a value.
 
-Of a record that was stored by other code, fields that it lacks get their defaults. A field that is not there any
-more is an error, not a loss: the actor says by `schema` and `migrate` what is to become of it.
+On loading, missing fields get their defaults. An unknown field is an error rather than being dropped: the actor must
+handle it with `schema` and `migrate`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ __all__ = ["StateForm"]
 
 _RECORDS = frozenset({Code.DATACLASS, Code.MODEL, Code.STRUCT})
 _FIELDS = "__dict__"
-"""Where a pydantic model's content has its fields."""
+"""The key that holds the fields in a pydantic model's content."""
 
 
 class Migrates(Protocol):
-    """What is asked of an actor whose stored state has an older form."""
+    """An actor that can convert a state of an older schema."""
 
     def migrate(self, old: Any, schema: int) -> Any:
         """See `DurableActor.migrate`."""
@@ -36,15 +36,10 @@ class _MigrateRaised(Exception):
 
 
 class StateForm:
-    """How the states of one class of actors are stored."""
+    """Converts the states of one actor class to and from their stored form."""
 
     def __init__(self, kind: Any, schema: int) -> None:
-        """Know the type of the states.
-
-        Args:
-            kind: As in ``DurableActor[kind]``.
-            schema: The version of the form.
-        """
+        """Inspect the state type `kind`, as in ``DurableActor[kind]``, whose current version is `schema`."""
         self.schema = schema
         parts = content_of(kind) if isinstance(kind, type) else None
         self._code = parts[0] if parts is not None and parts[0] in _RECORDS else None
@@ -68,34 +63,34 @@ class StateForm:
                 return None
 
     def content(self, state: Any) -> Any:
-        """Return what is stored of a state.
+        """Return the stored form of a state.
 
         Raises:
-            TypeError: If it is none of this actor's.
+            TypeError: If the state has the wrong type or an undeclared field.
         """
         if self._code is None:
             return state
         if type(state) is not self._kind:
             raise TypeError(f"its state is a {self._name}, and self.state was set to {state!r:.100}")
         if self._is_dict and self._fields is not None and self._fields.issuperset(found := state.__dict__):
-            return found  # it is packed at once: a copy would take as long as that
+            return found  # not copied: it is encoded immediately, and a copy would double the cost
         assert self._take_apart is not None
         content: dict[str, Any] = cast("Any", self._take_apart)(state)
         if self._fields is not None and not self._fields.issuperset(self._by_name(content)):
-            odd = self._by_name(content).keys() - self._fields
-            raise TypeError(f"{self._name} has no field {min(odd)!r}, and what is no field is not stored: declare it")
+            unknown = self._by_name(content).keys() - self._fields
+            raise TypeError(f"{self._name} has no field {min(unknown)!r}, and only fields are stored: declare it")
         return content
 
     def state(self, content: Any, schema: int, actor: Migrates) -> Any:
-        """Return the state that was stored.
+        """Rebuild a state from its stored form.
 
         Args:
-            content: What is stored of it.
-            schema: The version of its form.
-            actor: Changes states of older forms.
+            content: The stored form.
+            schema: The schema with which it was stored.
+            actor: Migrates states of older schemas.
 
         Raises:
-            StoreError: If it cannot be had; says which field it is, if it is one.
+            StoreError: If the state cannot be loaded. The message names the field at fault, if any.
         """
         where = f"a state of schema {schema} is stored, which does not load as {self._name} of schema {self.schema}"
         if schema > self.schema:
@@ -125,7 +120,7 @@ class StateForm:
         if self._code is None or type(new) is self._kind:
             return new
         if not isinstance(new, dict):
-            raise TypeError(f"migrate returned {new!r:.100}, and is to return a {self._name} or its fields")
+            raise TypeError(f"migrate returned {new!r:.100}, but must return a {self._name} or its fields")
         fields = cast("dict[str, Any]", new)
         if self._code is not Code.DATACLASS:
             self._refuse_unknown(fields)
@@ -136,13 +131,13 @@ class StateForm:
         if self._code is None:
             return content
         if not isinstance(content, dict):
-            raise CodecError("what is stored is no record")
+            raise CodecError("the stored state is no record")
         self._refuse_unknown(self._by_name(content))
         return put_together_record(self._code, self._kind, content)
 
     def _refuse_unknown(self, fields: dict[str, Any]) -> None:
-        if self._fields is not None and (odd := fields.keys() - self._fields):
-            raise CodecError(f"it has a field {min(odd)!r}, which {self._name} has not")
+        if self._fields is not None and (unknown := fields.keys() - self._fields):
+            raise CodecError(f"it has a field {min(unknown)!r}, which {self._name} has not")
 
     def _by_name(self, content: Any) -> dict[str, Any]:
         fields: dict[str, Any] = content[_FIELDS] if self._code is Code.MODEL else content

@@ -1,8 +1,7 @@
-"""The use of a durable class's rows by one node: begun before the first is touched, refused if another cluster's nodes
-use them.
+"""Registers a node as a user of a durable class's rows, unless another cluster uses them.
 
-The users of a file are known by the system's locks (`fileslots`), those of a server by a row of the store
-(`serveruse`). A store in memory belongs to its process. Of a store that an application brings along nobody else knows.
+This happens before the first row is accessed. Users of a file are tracked by `file_locks`, users of a server by
+`server_use`. In-memory stores and custom stores are not tracked.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ from .store_user import StoreUser
 __all__ = ["Use", "begin_use", "is_refusal"]
 
 RENEW = 5.0
-"""Seconds between two looks at whether the description has changed, which it does with the secret."""
+"""Seconds between checks whether the node's description has changed, as it does when the secret is rotated."""
 
 _FILE = "sqlite:///"
 _SERVERS = "postgresql://", "postgres://", "redis://", "rediss://", "unix://"
 
 
 class Use(Protocol):
-    """What says that a node uses a store."""
+    """A node's registration as a user of a store."""
 
     async def keep(self) -> None:
-        """Go on saying so, for ever."""
+        """Maintain the registration until cancelled."""
         ...
 
     async def leave(self) -> None:
-        """Say so no more."""
+        """Remove the registration."""
         ...
 
 
@@ -56,14 +55,14 @@ class FileUse:
 
 
 async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
-    """Say that a node uses a store's rows of a class; return None if nobody else can use them.
+    """Register a node as a user of one class's rows; return None if the store's users cannot be tracked.
 
     Args:
-        store: The store, which is open.
-        user: Returns the node's description as it is now.
+        store: The open store.
+        user: Returns the node's current description.
 
     Raises:
-        StoreError: If others use it, of whom this node is no member; says who, and what to do.
+        StoreError: If another cluster uses the rows. The message names one of its nodes and the remedies.
     """
     loop = asyncio.get_running_loop()
 
@@ -80,7 +79,7 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
     except InUseError as error:
         taken = error
     except OSError as error:
-        get_logger("ringcast").warning("nobody can tell who else uses the store", store=store.name, reason=str(error))
+        get_logger("ringcast").warning("cannot check for other users of the store", store=store.name, reason=str(error))
         return None
     else:
         return None
@@ -88,5 +87,5 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Return whether an error of `begin_use` says that others use the store, and not that it is away."""
+    """Return whether an error of `begin_use` means that the store is in use, rather than unavailable."""
     return isinstance(error.__cause__, InUseError)

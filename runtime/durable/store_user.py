@@ -1,17 +1,14 @@
-"""Which nodes may use one store at a time: those that are, or will be, members of one cluster.
+"""The rules for which nodes may use a store together: current or future members of one cluster.
 
-A store is one cluster's. Its nodes need not be members at the same moment: a node that has just started has a lineage
-of its own until it finds the others, and two halves of a parted cluster go on; claims keep them apart, row by row.
-But a node that can never be a member, such as one of a test on the machine where the service runs, would read and
-write over what is not its own, and no claim would be in its way. So each node that uses a store leaves its description
-there (`StoreUser`), and a newcomer looks at those that it finds. Which of these nodes still live is found out by
-`fileslots` for a file, and by `serveruse` for a server.
+A store's users need not all be members at the same moment. A new node has its own lineage until it finds the others,
+and both halves of a split cluster keep running; claims separate them row by row. But claims do not stop an unrelated
+node, such as a test on a production machine, from overwriting the service's data. So each node records a description
+(`StoreUser`), which new nodes check. `file_locks` and `server_use` determine which of the described nodes are alive.
 
-Rows are found by the names of durable classes. So a node leaves a description for each class that it hosts, and
-services that have no class in common may keep their rows in one database.
+Descriptions are kept per durable class, so services with no class in common may share a database.
 
-Nor is a node refused that may be another one of the same service: a worker, or the new container that is started before
-the old one ends. Such nodes need not be members of one cluster, and claims are in their way.
+Other instances of the same service are also accepted, such as a worker, or a new container that starts before the old
+one ends. They need not form one cluster, and claims fence them.
 """
 
 from __future__ import annotations
@@ -37,38 +34,38 @@ from ...security.variables import variable
 __all__ = ["AROUND", "BY_NAME", "NOBODY", "StoreUser", "describe_user"]
 
 NOBODY, AROUND, BY_NAME = "nobody", "around", "by name"
-"""For whom a node looks: for none, for those who announce themselves, also for some that were named."""
+"""Discovery modes: none, multicast only, or with explicitly configured sources."""
 
 _ACTOR_CHARACTERS = 200
-"""Of the name of a class: a description has little room."""
+"""Maximum length of the class name in a description, which must fit in a slot."""
 
 _TAG_CHARACTERS = 12
-"""Of a tag, which tells nodes of one secret and cluster from others; it is no secret."""
+"""Characters kept of each tag. A tag is public, and identifies the nodes of one secret and cluster."""
 
 
 _STARTED = uuid.uuid4().hex[:16]
-"""Tells this process, with its number, from those of other machines."""
+"""A random id that, together with the pid, identifies this process across machines."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreUser:
-    """A node that uses a store, as it describes itself to others that want to use it.
+    """The description that a node records in a store. The field names are part of the stored format.
 
     Attributes:
-        node: Its id.
+        node: The node's id.
         cluster: The name of its cluster.
-        tags: What nodes with its secret announce.
-        looks: For whom it looks: `NOBODY`, `AROUND` or `BY_NAME`.
-        group: What it was started with: a run of tests, or the workers of one command; empty if by itself.
+        tags: The discovery tags derived from its secret.
+        looks: Its discovery mode: `NOBODY`, `AROUND` or `BY_NAME`.
+        group: The test run or group of workers that it was started with, if any.
         is_shared: Whether it shares the store with any node: ``RINGCAST_STORE_SHARED=yes``.
-        host: The name of its machine, for people.
-        pid: Its process, for people.
-        actor: What the durable class calls its rows for which this is; empty if it is for all.
-        process: Names its process among all that there are.
-        program: What was started, and where; empty if that is not known.
-        is_store_named: Whether the store was named, and is not this user's own.
-        is_secret_named: Whether the secret was; one that was made for this user is another one in each container.
-        life: The file by which its machine knows whether it lives, if no other node uses the store; see `serveruse`.
+        host: The host name, for error messages.
+        pid: The process id, for error messages.
+        actor: The row name of the durable class; empty for all classes.
+        process: A globally unique id of the process.
+        program: A digest of the command line and working directory; empty if unknown.
+        is_store_named: Whether the store was configured, rather than the default.
+        is_secret_named: Whether the secret was configured. A generated secret differs in each container.
+        life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
     """
 
     node: str
@@ -87,12 +84,12 @@ class StoreUser:
     life: str = ""
 
     def packed(self) -> bytes:
-        """Return it as bytes, which `unpacked` reads."""
+        """Encode the description as JSON."""
         return json.dumps(asdict(self), ensure_ascii=False).encode("utf-8", "surrogatepass")
 
     @classmethod
     def unpacked(cls, data: bytes) -> StoreUser:
-        """Return the description in these bytes; one that says nothing if they are none, or of a later release."""
+        """Decode a description; return a placeholder if it is malformed or in an unknown format."""
         try:
             fields: dict[str, Any] = json.loads(data)
             fields["tags"] = tuple(fields["tags"])
@@ -105,10 +102,10 @@ class StoreUser:
         return replace(self, actor=actor[:_ACTOR_CHARACTERS], is_store_named=is_store_named)
 
     def may_join(self, other: StoreUser) -> bool:
-        """Return whether this node is, or can become, a member of the other's cluster, so that both may use one store.
+        """Return whether this node is or can become a member of the other's cluster, and so may share its store.
 
-        Nodes that were started together may in any case: a program, a test, or ``ringcast up --alone --workers 2``, may
-        let nodes meet in a store that know nothing of each other.
+        Nodes that were started together always may, even without discovery: those of one program, one test run, or
+        ``ringcast up --alone --workers 2``.
         """
         if self.is_shared or any(
             mine and mine == theirs for mine, theirs in ((self.group, other.group), (self.process, other.process))
@@ -151,15 +148,15 @@ class StoreUser:
 def describe_user(
     cluster: str, discovery: Sequence[Source], environment: Mapping[str, str] = os.environ
 ) -> Callable[[Trust], StoreUser]:
-    """Return what describes a node, as it is now, to others that want to use its store.
+    """Return a function that builds the node's current description.
 
     Args:
         cluster: The cluster's name.
-        discovery: Where the node looks for others.
-        environment: Has ``RINGCAST_GROUP`` and ``RINGCAST_STORE_SHARED``.
+        discovery: The node's discovery sources.
+        environment: Provides ``RINGCAST_GROUP`` and ``RINGCAST_STORE_SHARED``.
 
     Raises:
-        ConfigError: If a variable says something else than it takes.
+        ConfigError: If a variable has an invalid value.
     """
     places = [source for source in discovery if not (isinstance(source, Seeds) and not source.addresses)]
     is_named = any(not isinstance(source, Zeroconf) for source in places)
@@ -179,7 +176,7 @@ def describe_user(
             shared == "yes",
             socket.gethostname()[:64],
             os.getpid(),
-            process=f"{_STARTED}-{os.getpid()}",  # one that was forked has the first part of its parent
+            process=f"{_STARTED}-{os.getpid()}",  # a forked child inherits `_STARTED`
             program=_program(),
             is_secret_named=trust.is_named,
         )
@@ -188,9 +185,9 @@ def describe_user(
 
 
 def _program() -> str:
-    """Return a digest of what was started in which folder: all workers of one command have the same."""
+    """Return a digest of the command line and working directory, which the workers of one command share."""
     started = getattr(sys, "argv", [])
-    if not started or started[0] in ("", "-c", "-m"):  # what it does is not told by that
+    if not started or started[0] in ("", "-c", "-m"):  # these do not identify a program
         return ""
     try:
         said = json.dumps([os.getcwd(), *started])

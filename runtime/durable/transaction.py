@@ -1,9 +1,8 @@
-"""A turn of a durable actor, until it is saved: what it has said to others waits here.
+"""Defers the effects of a durable actor's turn until the turn is saved.
 
-Told messages, spawned actors and timers of the turn are its *effects*. They are checked and copied when the
-handler makes them, and carried out in their order when the turn has been saved; if it is undone, nobody hears of
-them. Between the save and an effect the process may die: the state is saved then, and the effect is lost, as any
-told message may be.
+A turn's *effects* are its tells, spawns and timers. They are validated and copied when the handler requests them, run
+in order after the save, and discarded on rollback. If the process dies between the save and an effect, the effect is
+lost, as any told message may be.
 
 References:
     Strom, Yemini. "Optimistic recovery in distributed systems". TOCS 1985: output commit.
@@ -27,27 +26,27 @@ Effect = Callable[[], Awaitable[None] | None]
 
 
 class Transaction:
-    """One turn of one durable actor."""
+    """One turn of a durable actor.
+
+    Attributes:
+        turn: The running turn.
+        is_deleting: Whether the save deletes the state, unless the turn changes it again.
+    """
 
     __slots__ = ("_effects", "is_deleting", "turn")
 
     def __init__(self, turn: Turn) -> None:
-        """Begin with a turn.
-
-        Attributes:
-            turn: The turn.
-            is_deleting: Whether the state is to be deleted, unless it is changed once more.
-        """
+        """Start with no effects."""
         self.turn = turn
         self.is_deleting = False
         self._effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
 
     def keep(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:
-        """Keep an effect until the save.
+        """Defer an effect until the turn is saved.
 
         Args:
-            effect: Carries it out.
-            undo: Takes back what was noted already, if the turn is undone.
+            effect: Performs the effect.
+            undo: Reverts any bookkeeping for the effect on rollback.
         """
         if self._effects is None:
             self._effects = []  # most turns have none
@@ -55,11 +54,11 @@ class Transaction:
 
     @property
     def has_effects(self) -> bool:
-        """Whether anything is kept."""
+        """Whether any effect is deferred."""
         return bool(self._effects)
 
     async def release(self) -> None:
-        """Carry out what was kept, in order. The turn is saved: nothing here can fail it any more."""
+        """Run the deferred effects in order. Errors are only logged, because the turn is already saved."""
         effects, self._effects = self._effects, None
         for effect, _ in effects or ():
             try:
@@ -71,7 +70,7 @@ class Transaction:
                 cell.host.log.error("an effect of a saved turn failed", actor=cell.name, exc_info=error)
 
     def discard(self) -> None:
-        """Forget what was kept."""
+        """Drop the deferred effects, calling their undo functions in reverse order."""
         effects, self._effects = self._effects, None
         for _, undo in reversed(effects or ()):
             if undo is not None:

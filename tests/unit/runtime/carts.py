@@ -1,4 +1,4 @@
-"""Busy actors that move to another node: what waits for them has to go there, or to fail alone."""
+"""Busy actors that move to another node. Each queued message must follow, or fail without affecting the rest."""
 
 from __future__ import annotations
 

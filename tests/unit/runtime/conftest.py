@@ -9,12 +9,12 @@ import pytest_asyncio
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, gates
 
 PATIENCE = 60
-"""Whole seconds that a test may take: many times what it takes alone, for it shares the machine, and may be traced."""
+"""The timeout per test in whole seconds; generous, to allow for a busy machine and for tracing."""
 
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
 async def place(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
-    """A caller, and where what it calls runs: here, or surely on another node."""
+    """A calling node and the node that hosts its actors, local or remote."""
     async with a_place(request.param) as found:
         yield found
 

@@ -1,4 +1,4 @@
-"""Connections to a node that are made by hand: past the membership, and past what a peer would send."""
+"""Raw connections to a node, which bypass the membership and the peer protocol."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 def trust_like(node: Node, node_id: str = "stranger") -> Trust:
-    """Return what a further node of the same cluster and user would present."""
+    """Return the credentials of another node of the same cluster and user."""
     return Trust.found(None, node.cluster, node_id=node_id)
 
 
 async def dial(node: Node) -> Streams:
-    """Open a connection that has said nothing yet."""
+    """Open a connection without sending anything."""
     return await asyncio.open_connection(*split_address(node.address))
 
 
@@ -43,7 +43,7 @@ async def dial_as(trust: Trust, node: Node, channel: bytes) -> Streams:
 
 
 async def rest_of(reader: asyncio.StreamReader) -> bytes:
-    """Return what comes until the node closes."""
+    """Read until the node closes the connection, and return the data."""
     async with asyncio.timeout(8):
         try:
             return await reader.read()

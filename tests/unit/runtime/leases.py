@@ -1,4 +1,4 @@
-"""Takes a node's lease away, and gives it back: the membership goes on, and its renewals are not heard."""
+"""Suspends a node's lease by ignoring renewals while the membership keeps running."""
 
 from __future__ import annotations
 

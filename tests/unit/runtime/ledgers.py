@@ -37,7 +37,7 @@ class Ledger:
 
 
 class Witness(Actor, name="test.Witness"):
-    """Writes down what it is told."""
+    """Records the messages that it receives."""
 
     async def note(self, what: str) -> None:
         gates.seen.append(what)
@@ -202,7 +202,7 @@ class OfInt(DurableActor[int], name="test.OfInt"):
 
 
 class Clock(DurableActor[list[str]], name="test.Clock", supervision=OneForOne(backoff=Backoff(first=0.01))):
-    """Is reminded."""
+    """A durable actor with reminders."""
 
     async def at(self, name: str, when: float, what: str) -> None:
         await self.context.remind(name, At(when), self.ring, what)
@@ -270,7 +270,7 @@ async def books(where: str, store: Store | str, **config: Any) -> AsyncIterator[
 
 
 class Strict(msgspec.Struct):
-    """A state that lets itself be spoilt, and cannot be made again then."""
+    """A state that can be changed to values that its constructor rejects."""
 
     total: int = 0
 

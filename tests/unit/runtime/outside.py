@@ -1,4 +1,4 @@
-"""Clients of clusters of one process, and actors that they call."""
+"""Clients of in-process clusters, and the actors that they call."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.runtime.places import gates, new_cluster
 
 @dataclass
 class Line:
-    """A record, to see that they travel."""
+    """A record for testing serialisation."""
 
     name: str
     count: int = 1

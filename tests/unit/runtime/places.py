@@ -23,10 +23,10 @@ _clusters = itertools.count(1)
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A caller and the node where what it calls runs."""
+    """A calling node and the node that hosts its actors."""
 
     node: Node
-    """The caller's."""
+    """The calling node."""
     owner: Node
     """Where the actors run; the same node if the place is local."""
 
@@ -72,15 +72,15 @@ class Gates:
         self._entered: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         self._open: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         self.seen: list[Any] = []
-        """What the actors wrote down."""
+        """The entries that actors have recorded."""
 
     async def passing(self, name: str) -> None:
-        """Say that a handler is here, and wait until the test lets it go on."""
+        """Signal that a handler has reached the gate, and wait until the test opens it."""
         self._entered[name].set()
         await self._open[name].wait()
 
     def mark(self, name: str) -> None:
-        """Say that a handler is here, without waiting."""
+        """Signal that a handler has reached the gate, without waiting."""
         self._entered[name].set()
 
     async def entered(self, name: str, seconds: float = 5.0) -> None:
@@ -92,7 +92,7 @@ class Gates:
         return self._entered[name].is_set()
 
     def let_go(self, *names: str) -> None:
-        """Open gates for good."""
+        """Open gates permanently."""
         for name in names:
             self._open[name].set()
 
@@ -106,7 +106,7 @@ gates = Gates()
 
 
 async def raised(awaitable: Awaitable[Any]) -> BaseException:
-    """Return what an awaitable raises."""
+    """Return the exception that an awaitable raises."""
     try:
         value = await awaitable
     except BaseException as error:

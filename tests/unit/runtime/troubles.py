@@ -1,4 +1,4 @@
-"""A store that a test can hold up, take away, or make lose its answers."""
+"""A store with fault injection: blocked writes, outages and lost responses."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from ringcast.runtime.stores import Claim, Claimed, MemoryStore, Outcome, Told, 
 
 
 class Trouble(enum.Enum):
-    """What happens to the next writes."""
+    """A fault to inject into a write."""
 
     REFUSED = enum.auto()
-    """It is surely not written."""
+    """The write fails and is certainly not applied."""
     LOST = enum.auto()
-    """It does not arrive, and nobody knows."""
+    """The write is not applied, and its outcome is reported as unknown."""
     UNANSWERED = enum.auto()
-    """It is written, and nobody knows."""
+    """The write is applied, and its outcome is reported as unknown."""
 
 
 class TroubledStore(MemoryStore):
-    """A store in memory with troubles. Writes take the next of `troubles` each; without one they succeed.
+    """An in-memory store with faults. Each write consumes one of `troubles`, and succeeds if none is left.
 
     Attributes:
-        is_away: Whether nothing at all can be done.
-        troubles: What happens to the next writes.
-        gate: What writes wait for, before they arrive.
+        is_away: Whether the store is unavailable.
+        troubles: The faults for the next writes.
+        gate: Blocks writes until it is set.
         writes: The writes that arrived or were lost.
     """
 
@@ -79,7 +79,7 @@ class TroubledStore(MemoryStore):
 
 
 class PromptTroubledStore(TroubledStore):
-    """One with the same troubles, which begins writes without a task of whoever writes."""
+    """A store with the same faults that also supports inline saves."""
 
     def __init__(self) -> None:
         super().__init__()

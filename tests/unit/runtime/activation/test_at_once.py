@@ -1,4 +1,4 @@
-"""Turns that begin where their message came from: what they find around them, and what they do not overtake."""
+"""Inline turns: their task and context, and their order relative to queued messages."""
 
 from __future__ import annotations
 
@@ -108,10 +108,10 @@ class Counter(Actor):
 
 
 class Clerk(Actor):
-    """Asks another in its turn."""
+    """Calls another actor during its turn."""
 
     async def sum(self, counter: Any, *values: int) -> list[int | str]:
-        """Each answer is there, in order, and this turn is as it was."""
+        """Check that the replies arrive in order and leave this turn unchanged."""
         turn, task = current_turn.get(), asyncio.current_task()
         found: list[int | str] = []
         for value in values:
@@ -127,7 +127,7 @@ class Clerk(Actor):
         return await counter.add(2)  # type: ignore[no-any-return]
 
     async def through(self, others: list[Any], counter: Any) -> int:
-        """Ask the next one, and the last one the counter."""
+        """Call the next actor in the chain; the last one calls the counter."""
         if not others:
             return await counter.add(1)  # type: ignore[no-any-return]
         return await others[0].through(others[1:], counter)  # type: ignore[no-any-return]

@@ -1,4 +1,4 @@
-"""Chains of asks that come back: told at once where they would wait for ever, let in where they may."""
+"""Call cycles fail immediately instead of deadlocking, unless the handler is reentrant."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.runtime.places import LOCAL, REMOTE, eventually, gates, new_clus
 
 
 class Ring(Actor):
-    """Asks the first of those it is given, with the rest."""
+    """Calls the first actor of a list and passes it the rest."""
 
     def __init__(self) -> None:
         self.entered = 0

@@ -1,4 +1,4 @@
-"""What handlers raise: at the caller as itself, or as what is known of it; and what it does to the actor."""
+"""Exceptions in handlers: how they reach the caller, and when they fail the actor."""
 
 from __future__ import annotations
 

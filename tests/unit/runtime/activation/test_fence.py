@@ -1,4 +1,4 @@
-"""A run of the node is over: its activations end, and nothing that they still say has effects."""
+"""Fencing a node ends its activations and suppresses their further effects."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Guest(Actor):
         return len(self.notes)
 
     async def cling(self, gate: str, other: Guest) -> str:
-        """Go on when it is cancelled, and try everything that an activation can do."""
+        """Ignore cancellation, then attempt every kind of effect."""
         try:
             await gates.passing(gate)
         except asyncio.CancelledError:
@@ -48,7 +48,7 @@ class Guest(Actor):
 
 
 def fence(node: Node) -> None:
-    """End the run as the membership does: shut the gate, close the partitions, tell the loop."""
+    """Fence the node as the membership does: close the gate and the partitions, then notify the loop."""
     gate, me = node._parts.gate, node._membership.me
     gate.shut()
     for share in node._membership.shares.values():
@@ -91,7 +91,7 @@ async def test_spawned_actors_are_lost(here: Place) -> None:
 
 
 async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
-    """A lease of the next run must not let out what a handler of the old one has said."""
+    """The lease after rejoining must not release the output of a fenced handler."""
     node = here.node
     gate = node._parts.gate
     guest = node.ref(Guest, "g")
@@ -112,7 +112,7 @@ async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
 
 
 async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) -> None:
-    """Answers of turns that wait in a link go with the run; messages of others that wait in routes do not."""
+    """Fencing drops the replies buffered in links, but keeps other messages that wait in routes."""
     guest = there.node.ref(Guest, "g")
     running = submit(guest.block, "gate")
     await gates.entered("gate")

@@ -1,4 +1,4 @@
-"""Idle actors are let go; timers; what an actor finds in its context."""
+"""Deactivation of idle actors, timers, and the attributes of an actor's context."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_an_idle_actor_is_let_go_with_its_memory(place: Place) -> None:
 async def test_a_class_that_rests_sooner_than_those_before_it_is_let_go_in_time(place: Place) -> None:
     await place.node.ref(Early, "e").nothing()  # it may rest for five minutes
     host = place.owner._host  # pyright: ignore[reportPrivateUsage]
-    await eventually(lambda: host._idle_after < math.inf)  # pyright: ignore[reportPrivateUsage]
+    await eventually(lambda: host._idle_sweep.shortest_timeout < math.inf)  # pyright: ignore[reportPrivateUsage]
     await place.node.ref(Sleeper, "s").set(5)
     await eventually(lambda: "stop: idle" in gates.seen)
 

@@ -1,4 +1,4 @@
-"""Without a lease: no turn begins, what turns say waits, and what waits too long is answered."""
+"""Without a lease no turn starts, output is held back, and calls that wait too long fail."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where an actor may be made: its partition is open here, and counted as long as it is there."""
+"""An actor starts only in an open partition, and is counted there while it is active."""
 
 from __future__ import annotations
 
@@ -85,13 +85,13 @@ async def test_activations_of_an_only_host_are_counted_by_a_pledge_and_one_by_on
         refs = [one.ref(Guest, key) for key in range(50)]
         await asyncio.gather(*[ref.hello() for ref in refs])
         kind, share = kind_of(one)
-        assert kind.is_pledged
+        assert kind.is_bulk_counted
         assert set(share.running) == {1}
         assert {cell.tenure for cell in kind.cells.values()} == {UNCOUNTED}
         async with Node(cluster=one.cluster, discovery=[Seeds([one.address])], config=cluster_config()) as two:
             await one.wait_for_members(2, 5)
             await eventually(lambda: share.draining == 0 and share.open != ALL)
-            assert not kind.is_pledged
+            assert not kind.is_bulk_counted
             mine = Counter(partition(key) for key in range(50) if share.open >> partition(key) & 1)
             assert Counter(cell.tenure for cell in kind.cells.values()) == mine
             assert {p: count for p, count in enumerate(share.running) if count} == mine

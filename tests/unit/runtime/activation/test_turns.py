@@ -1,4 +1,4 @@
-"""One message at a time; read-only ones beside one another; what a turn leaves behind."""
+"""Exclusive turns, concurrent read-only turns, and isolation between turns."""
 
 from __future__ import annotations
 
@@ -234,7 +234,7 @@ class Careless(Actor):
         return "ready"
 
     async def leave_a_cancel(self) -> None:
-        """End at once, and have the task cancelled after that: the cancel belongs to no turn any more."""
+        """Return immediately, and cancel the task after the turn has ended."""
         task = asyncio.current_task()
         assert task is not None
         asyncio.get_running_loop().call_soon(task.cancel)
@@ -245,7 +245,7 @@ class Careless(Actor):
 
 
 async def test_a_cancel_that_comes_after_its_turn_stops_no_actor(place: Place) -> None:
-    """It may hit the turn that the task has gone on to; that one's caller is told, and all go on."""
+    """A stray cancellation may hit the runner's next turn. That call fails, and later calls succeed."""
     careless, others = place.node.ref(Careless, "c"), [place.node.ref(Careless, i) for i in range(5)]
     assert await careless.ready() == "ready"
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Turns of handlers that only compute, which follow one another without anything between them."""
+"""Consecutive calls of a compute-only handler, which run as one batch."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Sum(Actor):
 
 @dataclass
 class Looking:
-    """A number that looks at what is around it when it is added."""
+    """A number whose addition inspects the current context."""
 
     number: int
 
@@ -46,7 +46,7 @@ class Looking:
 
 
 async def holding(ref: Sum) -> asyncio.Task[None]:
-    """Keep an actor busy, so that what comes now waits in its mailbox."""
+    """Keep an actor busy, so that new messages queue in its mailbox."""
     held: asyncio.Task[None] = submit(ref.hold, "held")
     await gates.entered("held")
     return held

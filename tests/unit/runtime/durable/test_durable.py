@@ -34,14 +34,14 @@ BOOK = '["test.Book","b"]'
 
 @pytest.fixture(params=[TroubledStore, PromptTroubledStore])
 def store(request: pytest.FixtureRequest) -> TroubledStore:
-    """Where the books are kept: by a store that needs a task for each save, or none."""
+    """The store, with or without support for inline saves."""
     store: TroubledStore = request.param()
     return store
 
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
 async def place(request: pytest.FixtureRequest, store: TroubledStore) -> AsyncIterator[Place]:
-    """A caller, and where the books are."""
+    """A calling node and the node that hosts the books."""
     async with books(request.param, store) as found:
         yield found
 
@@ -343,7 +343,7 @@ async def test_a_told_message_that_cannot_be_saved_fails_its_actor(book: Book, s
 
 @pytest.mark.slow
 async def test_random_troubles_lose_nothing_and_do_nothing_twice(place: Place, store: TroubledStore) -> None:
-    """Whatever happens to writes: who was told that it was done finds it, once; with a key a retry is safe."""
+    """Under any write fault, an acknowledged call is stored exactly once, and a retry with a key is safe."""
     chance = random.Random(1)
     book = place.node.ref(Book, "b")
     for number in range(70):
@@ -405,7 +405,7 @@ async def test_many_actors_are_idle_without_a_trace(store: TroubledStore) -> Non
         host = place.node._host
         tasks: dict[Any, Any] = {}
         for cell in list(host.cells()):
-            host._retire_now(cell, "idle", tasks)
+            host.retire_now(cell, "idle", tasks)
         assert place.node.stats()["actors"] == 0
         assert [await place.node.ref(Book, str(number)).nothing() for number in range(50)] == list(range(50))
 

@@ -11,7 +11,7 @@ from tests.unit.runtime.ledgers import Book, Clock
 
 
 async def story() -> list[int]:
-    """Add numbers, each with a key and as often as it takes, while nodes are killed; return what was added."""
+    """Add numbers, retrying with idempotency keys while nodes are killed; return the numbers added."""
     async with testing.cluster(3) as nodes:
         for number in range(40):
             if number % 10 == 5:
@@ -35,7 +35,7 @@ def test_what_was_acknowledged_outlives_its_node(seed: int) -> None:
 
 
 async def reminders() -> int:
-    """Have an actor reminded each second, kill its node twice; return how often it was in 30 s."""
+    """Set a reminder for every second and kill its node twice; return the number of ticks in 30 s."""
     async with testing.cluster(3) as nodes:
         await nodes.ref(Clock, "c").every("x", 1.0, "tick", "skip")
         for _ in range(2):

@@ -1,4 +1,4 @@
-"""Beginnings, ends and reminders of durable actors; where their state is kept."""
+"""Start, stop and reminders of durable actors, and the location of their store."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.unit.runtime.troubles import Trouble, TroubledStore
 
 
 class Host(DurableActor[dict[str, int]], name="test.DurableHost", supervision=OneForOne(backoff=Backoff(first=0.01))):
-    """Counts its own beginnings and ends."""
+    """Counts its starts and stops."""
 
     async def on_start(self) -> None:
         self.state["starts"] = self.state.get("starts", 0) + 1
@@ -76,7 +76,7 @@ class Plain(Actor, name="test.PlainActor"):
 
 @pytest.fixture
 def store() -> MemoryStore:
-    """Where the state is kept."""
+    """The store."""
     return MemoryStore()
 
 

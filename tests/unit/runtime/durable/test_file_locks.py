@@ -1,4 +1,4 @@
-"""Slots beside a file: a node that holds one lives, and one that was killed is in nobody's way."""
+"""Slot locks: a held slot means a live node, and a killed node blocks no successor."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def alive() -> bool:
 
 
 def used_elsewhere(file: Path, user: StoreUser) -> int:
-    """Have another process sit there; return its pid."""
+    """Take a slot in another process; return its pid."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:

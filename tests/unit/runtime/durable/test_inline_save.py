@@ -1,4 +1,4 @@
-"""Turns of durable actors that end where they begin, and what may happen while they are saved."""
+"""Inline turns of durable actors, with failures and cancellation during the save."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from tests.unit.runtime.troubles import PromptTroubledStore, Trouble
 
 @pytest.fixture
 def store() -> PromptTroubledStore:
-    """Where the books are kept."""
+    """The store."""
     return PromptTroubledStore()
 
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
 async def place(request: pytest.FixtureRequest, store: PromptTroubledStore) -> AsyncIterator[Place]:
-    """A caller, and where the books are."""
+    """A calling node and the node that hosts the books."""
     async with books(request.param, store) as found:
         yield found
 
 
 @pytest_asyncio.fixture
 async def book(place: Place) -> Book:
-    """One book, which is active: its turns begin at once."""
+    """An active book, whose turns start inline."""
     book = place.node.ref(Book, "b")
     await book.add(1)
     return book
@@ -44,7 +44,7 @@ def runners(place: Place) -> Runners:
 
 
 async def saving(book: Book, store: PromptTroubledStore, n: int) -> asyncio.Task[int]:
-    """Return an ask whose turn has ended, and whose save does not come on."""
+    """Return an ask whose handler has returned and whose save is blocked."""
     store.gate.clear()
     store.writing.clear()
     asked = asyncio.ensure_future(book.add(n))
@@ -136,7 +136,7 @@ async def test_a_fence_ends_a_save_that_hangs(book: Book, store: PromptTroubledS
 async def test_a_runner_that_was_cancelled_for_an_old_turn_is_not_kept(
     book: Book, store: PromptTroubledStore, place: Place
 ) -> None:
-    """A cancel that comes too late is not taken for one of the turn that the runner has by now."""
+    """A late cancellation must not hit the runner's next turn."""
     for runner in runners(place).parked:
         runner.task.cancel()
     asked = [await saving(book, store, 5)]
@@ -162,7 +162,7 @@ async def test_an_effect_that_comes_while_it_is_saved_leaves_with_it(
 
 
 async def test_the_store_of_a_file_saves_at_once(tmp_path: Path) -> None:
-    """One actor, one ask after the other: the answer is there when the ask has been made."""
+    """Sequential asks to one actor complete synchronously."""
     async with books(LOCAL, f"sqlite:///{tmp_path}/state.db") as place:
         book = place.node.ref(Book, "b")
         for number in range(1, 101):

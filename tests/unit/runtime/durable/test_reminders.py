@@ -1,6 +1,6 @@
-"""Reminders that cannot be fired, or whose messages fail: tried again after a pause, and nobody waits for them.
+"""Reminders that cannot be fired or whose messages fail are retried after a pause, and block no caller.
 
-In virtual time, which does not pass while something is tried again and again without one.
+The tests use virtual time, which would stop advancing in a retry loop without pauses.
 """
 
 from __future__ import annotations

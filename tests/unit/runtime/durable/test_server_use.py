@@ -1,4 +1,4 @@
-"""Which nodes use a store on a server, in virtual time: living ones answer, and nobody waits twice for the others."""
+"""Probing for the users of a server store, in virtual time: live nodes answer, and dead ones cause one wait only."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def use_of(store: MemoryStore, user: StoreUser) -> ServerUse:
 
 @asynccontextmanager
 async def using(store: MemoryStore, user: StoreUser) -> AsyncIterator[ServerUse]:
-    """Use the store until the end, as a node does that is killed then."""
+    """Use the store and never deregister, like a node that is killed."""
     made = use_of(store, user)
     await made.take()
     keeping = asyncio.create_task(made.keep())

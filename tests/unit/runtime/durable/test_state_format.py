@@ -1,4 +1,4 @@
-"""States of other forms: what loads, what is changed, and what is said when neither is possible."""
+"""Loading and migrating states of other schemas, and the errors when both fail."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ PAIRS: list[tuple[Any, Any]] = [(One, Two), (OneModel, TwoModel), (OneStruct, Tw
 
 
 class Actor:
-    """Changes states as a test says."""
+    """Migrates states as the test specifies."""
 
     def __init__(self, change: Any = None) -> None:
         self.change = change

@@ -1,4 +1,4 @@
-"""All nodes of a cluster keep durable state in one store: who has another one is not let in, and is told why."""
+"""All members of a cluster use one store. A node with another store is refused with an explanation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.runtime.places import eventually, new_cluster, raised
 
 
 def member(cluster: str, *seeds: Node, store: Store | None = None, hosts: list[str] | None = None) -> Node:
-    """Return a node that is to find these."""
+    """Return a node with the given nodes as seeds."""
     found = [Seeds([seed.address]) for seed in seeds]
     return Node(cluster=cluster, discovery=found, store=store, hosts=hosts)
 
@@ -46,7 +46,7 @@ async def test_the_same_file_is_the_same_store(tmp_path: Path) -> None:
 
 
 async def test_who_hosts_nothing_durable_needs_no_store_and_the_view_remembers_whose_it_is(tmp_path: Path) -> None:
-    """The oldest member names no store, and lets nobody in that has another than the second one."""
+    """The oldest member has no store, yet refuses nodes whose store differs from the second member's."""
     async with (
         member(new_cluster(), hosts=[]) as one,
         member(one.cluster, one, store=SQLiteStore(tmp_path / "one.db")) as two,

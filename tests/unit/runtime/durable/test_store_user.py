@@ -1,4 +1,4 @@
-"""Who may use a store beside whom, as their descriptions tell."""
+"""The rules for which nodes may share a store, based on their descriptions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OLD = StoreUser(
     "a", "shop", ("t1",), AROUND, process="p1", program="uvicorn", is_store_named=True, is_secret_named=False
 )
 NEW = replace(OLD, node="b", tags=("t2",), process="p2")
-"""The container that takes the place of the old one: it has made a secret of its own."""
+"""A replacement container, which has generated its own secret."""
 
 
 @pytest.mark.parametrize("looks", [NOBODY, AROUND, BY_NAME])
@@ -40,7 +40,7 @@ def test_who_is_no_other_node_of_the_service_stays_out(stranger: StoreUser) -> N
 
 
 def test_workers_that_are_alone_share_what_their_user_has() -> None:
-    """They have named no store, and are told by what was started."""
+    """Nodes without a configured store are matched by their command line."""
     one = replace(OLD, looks=NOBODY, is_store_named=False)
     assert replace(one, node="b", process="p2").may_join(one)
     assert not replace(one, node="b", process="p2", program="test.py").may_join(one)

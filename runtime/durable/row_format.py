@@ -1,0 +1,59 @@
+"""The payload of a durable actor's row: ``[format version, state, reminders]``, encoded with the store's codec."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError
+
+from .reminders import Reminder
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
+    from .state_format import Migrates, StateForm
+
+__all__ = ["RowFormat"]
+
+FORMAT = 1
+"""The version of the payload's layout, independent of the schema of the state in it."""
+
+_NO_REMINDERS: list[Any] = []
+
+
+class RowFormat:
+    """Encodes and decodes the rows of one durable class."""
+
+    __slots__ = ("_codec", "_form", "schema")
+
+    def __init__(self, codec: Codec, form: StateForm) -> None:
+        """Combine the store's codec with the stored form of the class's state."""
+        self._codec = codec
+        self._form = form
+        self.schema = form.schema
+
+    def pack(self, state: Any, reminders: dict[str, Reminder]) -> bytes:
+        """Encode a state and its reminders.
+
+        Raises:
+            CodecError: If a value cannot be encoded. The message gives its path within the state.
+            TypeError: If the state has the wrong type or an undeclared field.
+        """
+        content = None
+        try:
+            content = self._form.content(state)
+            stored = [reminder.parts() for reminder in reminders.values()] if reminders else _NO_REMINDERS
+            return self._codec.pack([FORMAT, content, stored])
+        except CodecError as error:
+            raise type(error)(str(self._codec.explain(content, "self.state"))) from error
+
+    def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, dict[str, Reminder]]:
+        """Decode a state and its reminders. A malformed payload raises `CodecError`, `TypeError` or `ValueError`.
+
+        Raises:
+            StoreError: If the state does not match its class and `actor` cannot migrate it.
+        """
+        version, content, stored = self._codec.unpack(payload)
+        if version != FORMAT:
+            raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
+        reminders = {reminder.name: reminder for reminder in map(Reminder.from_parts, stored)}
+        return self._form.state(content, schema, actor), reminders
