@@ -207,7 +207,7 @@ async def test_an_answer_waits_for_the_lease_if_it_ended_during_the_turn(
     router = here.node._router
     times = [time.monotonic(), math.inf]
     monkeypatch.setattr("ringcast.runtime.routing.router.monotonic", lambda: times.pop(0))
-    monkeypatch.setattr("ringcast.runtime.links.calls.monotonic", lambda: math.inf)
+    monkeypatch.setattr("ringcast.runtime.routing.local_replies.monotonic", lambda: math.inf)
     answer = asyncio.ensure_future(getattr(till, ask.__name__)())
     await eventually(lambda: not times)
     assert len(router.sink._held) == 1
