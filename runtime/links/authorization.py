@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from .revocation import Review
     from .sealed_calls import Seals
 
-Sieve = Callable[[Iterable[list[Any]]], Iterable[list[Any]]]
+FrameFilter = Callable[[Iterable[list[Any]]], Iterable[list[Any]]]
 
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X})
 _ANSWERS = frozenset({wire.REPLY, wire.ERROR, wire.ITEM, wire.END, wire.MOVED})
@@ -94,30 +94,30 @@ class Guard:
             return
         actor = ActorName(class_name, key)
         try:
-            said: object = self._authorize(caller, actor, method)
+            verdict: object = self._authorize(caller, actor, method)
         except Exception as error:
             self._log.error("authorize failed, so the call was refused", caller=str(caller), exc_info=error)
-            said = "it failed; the node's log says why"
-        if said is not True:
-            if said is not False and not isinstance(said, str):
-                self._log.error("authorize returned neither True, False nor a reason", returned=repr(said)[:200])
-                said = "it gave no answer; the node's log says more"
-            reason = f": {said}" if said else ""
+            verdict = "it failed; the node's log says why"
+        if verdict is not True:
+            if verdict is not False and not isinstance(verdict, str):
+                self._log.error("authorize returned neither True, False nor a reason", returned=repr(verdict)[:200])
+                verdict = "it gave no answer; the node's log says more"
+            reason = f": {verdict}" if verdict else ""
             raise NotAllowed(f"{actor}.{method}: authorize refused {caller.role} {caller.name}{reason}")
 
-    def sieve(self, link: Link, seals: Seals) -> Sieve | None:
+    def frame_filter(self, link: Link, seals: Seals) -> FrameFilter | None:
         """Return the frame filter for a newly connected link, or None if the link needs no checks."""
         caller = link.identity
         if caller is None:  # without TLS, the id that the peer claims is trusted
             caller = Identity(NODE, self._cluster, link.peer, b"")
         if self._authorize is not None and self.review is None:
-            from .revocation import Review, look_at_calls_of_nodes  # imported late to avoid an import cycle
+            from .revocation import Review, review_peer_calls  # imported late to avoid an import cycle
 
             host = link.router.host
-            self.review = Review(host, partial(look_at_calls_of_nodes, host, self, self._cluster))
+            self.review = Review(host, partial(review_peer_calls, host, self, self._cluster))
         if caller.allow is not None:
-            return Limited(self, link, caller, seals).passing
-        return None if self._authorize is None else Asked(self, link, caller, seals).passing
+            return LimitedFilter(self, link, caller, seals).allowed_frames
+        return None if self._authorize is None else HookFilter(self, link, caller, seals).allowed_frames
 
 
 def check_allowed(caller: Identity, class_name: str, method: str) -> None:
@@ -138,7 +138,7 @@ def short_name(class_name: str) -> str:
     return last_part(class_name)
 
 
-class Asked:
+class HookFilter:
     """The frame filter that passes each message from a member to the `authorize` hook."""
 
     def __init__(self, guard: Guard, link: Link, caller: Identity, seals: Seals) -> None:
@@ -148,7 +148,7 @@ class Asked:
         self._caller = caller
         self._seals = seals
 
-    def passing(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
+    def allowed_frames(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
         """Yield the allowed frames, and reply to the others with an error.
 
         Frames are handled lazily, because `codec.failure` describes only the frame decoded last.
@@ -205,13 +205,13 @@ class Asked:
             link.send(message, link.pack([wire.LOST, message.number, frame[2], str(error)]))
 
 
-class Limited(Asked):
+class LimitedFilter(HookFilter):
     """The frame filter for a link to a limited node."""
 
     def _may_fail(self, frame: list[Any]) -> bool:
-        return frame[0] not in _ANSWERS or self._is_asked(frame)
+        return frame[0] not in _ANSWERS or self._is_expected_reply(frame)
 
-    def _is_asked(self, frame: list[Any]) -> bool:
+    def _is_expected_reply(self, frame: list[Any]) -> bool:
         """Return whether a reply frame belongs to a call that was sent to this peer."""
         call = self._link.router.calls.get(frame[1])
         return call is not None and call.link is self._link
@@ -219,15 +219,16 @@ class Limited(Asked):
     def _is_allowed(self, frame: list[Any]) -> bool:
         link, code = self._link, frame[0]
         if code in _ANSWERS:
-            return self._is_asked(frame)
+            return self._is_expected_reply(frame)
         if code == wire.SYSTEM:
-            link.fail(frame[1], NotAllowed(f"{self._whose} is limited: it may not {frame[2]} actors"))
+            link.fail(frame[1], NotAllowed(f"{self._credential_name} is limited: it may not {frame[2]} actors"))
             return False
         if code == wire.DEFINE and frame[5] is not None:
-            raise CodecError(f"{self._whose} is limited, and sent a class by value")
+            raise CodecError(f"{self._credential_name} is limited, and sent a class by value")
         if code == wire.FOR_CLIENT:  # a limited node could name any client
             self._refuse(
-                frame, NotAllowed(f"{self._whose} is limited: it may not call for clients, who can dial others")
+                frame,
+                NotAllowed(f"{self._credential_name} is limited: it may not call for clients, who can dial others"),
             )
             return False
         if code == wire.REQUEST_X:
@@ -244,5 +245,5 @@ class Limited(Asked):
         super()._check_message(class_name, key, method, client)
 
     @property
-    def _whose(self) -> str:
+    def _credential_name(self) -> str:
         return f"the credential of {self._caller.role} {self._caller.name}"

@@ -39,46 +39,46 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..transport.connection import Connection
 
-AGAIN = 2.0
+RETRY_INTERVAL = 2.0
 """Minimum seconds between two renewal attempts on one connection."""
 
 
 @dataclass(slots=True)
-class Pledge:
+class RenewalState:
     """The renewal state of one connection.
 
     Attributes:
-        given: The token that this node sent.
-        taken: The token that the peer sent. Empty if its release does not support renewal.
-        shown: The certificate that this node last presented to the peer.
-        again_at: The earliest monotonic time of the next attempt. Infinite during an attempt.
+        own_token: The token that this node sent.
+        peer_token: The token that the peer sent. Empty if its release does not support renewal.
+        presented: The certificate that this node last presented to the peer.
+        retry_at: The earliest monotonic time of the next attempt. Infinite during an attempt.
     """
 
-    given: str
-    taken: str
-    shown: bytes
-    again_at: float = 0.0
+    own_token: str
+    peer_token: str
+    presented: bytes
+    retry_at: float = 0.0
 
 
-class Pledges:
+class CertificateRenewal:
     """Presents a node's new certificates to its peers, and verifies their renewal requests."""
 
     def __init__(self, trust: Trust, seconds: float) -> None:
         """Use `seconds` as the handshake timeout."""
         self._trust = trust
         self._seconds = seconds
-        self._pledges: WeakKeyDictionary[Connection, Pledge] = WeakKeyDictionary()
+        self._renewals: WeakKeyDictionary[Connection, RenewalState] = WeakKeyDictionary()
 
-    def give(self, connection: Connection) -> str:
+    def create_token(self, connection: Connection) -> str:
         """Create and return the token to send in the hello of a new connection."""
-        pledge = self._pledges[connection] = Pledge(secrets.token_hex(16), "", self._trust.certificate)
-        return pledge.given
+        state = self._renewals[connection] = RenewalState(secrets.token_hex(16), "", self._trust.certificate)
+        return state.own_token
 
-    def take(self, connection: Connection, hello: dict[str, Any]) -> None:
+    def record_token(self, connection: Connection, hello: dict[str, Any]) -> None:
         """Record the token in the peer's hello."""
-        pledge, taken = self._pledges.get(connection), hello.get("pledge")
-        if pledge is not None and isinstance(taken, str):
-            pledge.taken = taken
+        state, peer_token = self._renewals.get(connection), hello.get("pledge")
+        if state is not None and isinstance(peer_token, str):
+            state.peer_token = peer_token
 
     def answer(self, connection: Connection, hello: dict[str, Any]) -> str:
         """Verify the token in a renewal request, and return the peer's token as this node's proof.
@@ -86,21 +86,21 @@ class Pledges:
         Raises:
             HandshakeRefused: If the request's token does not belong to `connection`.
         """
-        pledge = self._pledges.get(connection)
-        if pledge is None or not secrets.compare_digest(pledge.given.encode(), str(hello.get("renews")).encode()):
+        state = self._renewals.get(connection)
+        if state is None or not secrets.compare_digest(state.own_token.encode(), str(hello.get("renews")).encode()):
             raise HandshakeRefused("it has shown a new certificate for a connection that is not there")
-        pledge.shown = self._trust.certificate
-        return pledge.taken
+        state.presented = self._trust.certificate
+        return state.peer_token
 
     def is_due(self, connection: Connection, peer: Identity) -> bool:
         """Return whether the two ends should exchange certificates again now."""
-        pledge = self._pledges.get(connection)
-        if pledge is None or not pledge.taken or monotonic() < pledge.again_at:
+        state = self._renewals.get(connection)
+        if state is None or not state.peer_token or monotonic() < state.retry_at:
             return False
-        concerns = self._trust.is_issued or self._trust.was_issued(peer)
-        return (concerns and pledge.shown != self._trust.certificate) or self._trust.is_ending(peer)
+        is_relevant = self._trust.is_issued or self._trust.was_issued(peer)
+        return (is_relevant and state.presented != self._trust.certificate) or self._trust.is_ending(peer)
 
-    async def show(
+    async def present(
         self,
         connection: Connection,
         address: str,
@@ -113,16 +113,16 @@ class Pledges:
             HandshakeRefused: If the peer rejects the renewal or is not the expected node.
             OSError: If the peer cannot be reached.
         """
-        pledge = self._pledges[connection]
-        pledge.again_at = float("inf")
-        shown = self._trust.certificate
+        state = self._renewals[connection]
+        state.retry_at = float("inf")
+        presented = self._trust.certificate
         try:
             async with asyncio.timeout(self._seconds):
                 host, port = split_address(address)
                 reader, writer = await dialled(host, port, self._trust.dialling(LINKS), preamble(LINKS))
                 try:
                     identity = self._trust.peer(writer.get_extra_info("ssl_object"), LINKS, node_id)
-                    writer.write(framed(hello | {"renews": pledge.taken}))
+                    writer.write(framed(hello | {"renews": state.peer_token}))
                     (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
                     answer = hello_of(await reader.readexactly(min(size, MAX_HELLO)))
                 finally:
@@ -130,8 +130,8 @@ class Pledges:
         except (asyncio.IncompleteReadError, ValueError) as error:
             raise HandshakeRefused(f"node {node_id} did not take a new certificate: {error}") from None
         finally:
-            pledge.again_at = monotonic() + AGAIN
-        if answer.get("renews") != pledge.given:
+            state.retry_at = monotonic() + RETRY_INTERVAL
+        if answer.get("renews") != state.own_token:
             raise HandshakeRefused(f"node {node_id} did not take a new certificate: {answer.get('refused')!r:.300}")
-        pledge.shown = shown
+        state.presented = presented
         return identity, answer

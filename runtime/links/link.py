@@ -31,13 +31,13 @@ from ..flow.trickle import Trickle
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
 from .calls import Call, Parcel, unencodable
-from .outbound import HEARING, NO, Outbound
+from .outbound import NO, READ, Outbound
 from .route import Route
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..transport.connection import Connection
-    from .authorization import Sieve
+    from .authorization import FrameFilter
     from .interfaces import Incoming, Router
 
 CANCELLED_KEPT = 10.0
@@ -64,11 +64,11 @@ class Link(Outbound):
         """Create a link that is not connected yet."""
         super().__init__(peer, node_id, router, incoming, codec, blob)
         self.trouble = "it has not been dialled yet"
-        self.is_silent = False
+        self.has_sent_bye = False
         """Whether the peer has sent BYE on this connection."""
         self.identity: Identity | None = None
         """The peer's verified identity on the latest connection, or None without TLS."""
-        self.sieve: Sieve | None = None
+        self.frame_filter: FrameFilter | None = None
         """Authorizes the peer's frames, or None if all are allowed. See `Guard`."""
         self.routes: dict[Route, None] = {}
         self.backlog: list[Parcel] = []
@@ -79,12 +79,12 @@ class Link(Outbound):
         """Counts the bytes of the peer's messages that are queued on this node."""
         self.is_held = False
         """Whether backpressure keeps new messages to the peer in their routes."""
-        self.loans = Trickle()
+        self.trickle = Trickle()
         """Limits the few messages that are still sent under backpressure."""
         self._holders: set[str] = set()
         self._size = 0
         """Bytes of the frame being received, or 0 for a small frame."""
-        self.void_dials = 0
+        self.stale_dials = 0
         """The peer's dials up to this number predate the current connection, and are refused if they arrive late."""
         self.log = get_logger("ringcast").bind(node=node_id, peer=peer)
         self._connect = connect
@@ -100,8 +100,7 @@ class Link(Outbound):
         self.use(codec)
         self.max_message = max_message
         self.connection = connection
-        self.identity = connection.identity
-        self.sieve = self._make_sieve()
+        self.set_identity(connection.identity)
         connection.link = self
         connection.unpacker = codec.unpacker(wire.MAX_BATCH * 2)
         connection.small_unpacker = codec.unpacker(SMALL * 2, SMALL)
@@ -111,8 +110,8 @@ class Link(Outbound):
         self._out.clear()
         self._size = 0
         self._holders.clear()
-        self.loans.clear()
-        self.is_held = self.is_silent = self._leads = False
+        self.trickle.clear()
+        self.is_held = self.has_sent_bye = self._writes_at_once = False
         self.account.reset()
         self.is_up = True
         self.trouble = ""
@@ -125,8 +124,13 @@ class Link(Outbound):
         self.router.routes.link_up(self)
         self._send_kept()
 
-    def _make_sieve(self) -> Sieve | None:
-        return self.incoming.guard.sieve(self, self.incoming.seals)
+    def set_identity(self, identity: Identity | None) -> None:
+        """Record the peer's verified identity, and filter its frames accordingly."""
+        self.identity = identity
+        self.frame_filter = self._make_frame_filter()
+
+    def _make_frame_filter(self) -> FrameFilter | None:
+        return self.incoming.guard.frame_filter(self, self.incoming.seals)
 
     def down(self, connection: Connection, why: str) -> None:
         """Detach and close `connection`, if it is the current one."""
@@ -135,13 +139,13 @@ class Link(Outbound):
         self.connection = None
         self.is_up = False
         self._holders.clear()
-        self.loans.clear()
+        self.trickle.clear()
         self.is_held = False
         self.account.reset()
         self.trouble = why
         self._out.clear()
         self._behind.clear()
-        if self._gathers == HEARING:  # closed in the middle of a read, so `heard` may never be called
+        if self._gathers == READ:  # closed in the middle of a read, so `heard` may never be called
             self._gathers = NO
         connection.close()
         self.incoming.link_lost(self)
@@ -191,13 +195,13 @@ class Link(Outbound):
             return
         (self._holders.add if held else self._holders.discard)(holder)
         self.is_held = bool(self._holders)
-        self.loans.open(self._reserve() if self._holders == {"peer"} else 0)
+        self.trickle.open(self._reserve() if self._holders == {"peer"} else 0)
         if held:
             self.router.routes.hold(self)
         elif self.is_held:
             self.router.routes.lend(self)
         else:
-            self.loans.clear()
+            self.trickle.clear()
             self.router.routes.release(self)
             if self.connection is not None:
                 self.connection.go_on()
@@ -225,7 +229,7 @@ class Link(Outbound):
         codec.failure = None  # may be left over from an incomplete frame, even of another link
         connection = self.connection
         is_large = connection is not None and connection.batch_bytes > SMALL_BATCH
-        if calls and not is_large and self.sieve is None:  # fast path for a run of replies
+        if calls and not is_large and self.frame_filter is None:  # fast path for a run of replies
             frames = iter(frames)
             for frame in frames:
                 if frame[0] != REPLY or codec.failure is not None:
@@ -245,35 +249,35 @@ class Link(Outbound):
             frames = self._measured(frames)
         if account.is_held:
             frames = self._lent(frames)
-        elif self.sieve is not None:
-            frames = self.sieve(frames)
+        elif self.frame_filter is not None:
+            frames = self.frame_filter(frames)
         now = monotonic()
         self._inline_until = now + SLICE
         if cancelled:
             self.incoming.forget_old_cancels(self, now)
-        count = grouped = heavy_ones = 0
+        count = grouped = large_count = 0
         cell: Cell | None
         filled: Cell | None = None
         group: list[Envelope] = []  # messages for the cell `filled`, enqueued together
         # Consecutive messages usually have the same target. To skip the lookups, cache the frame code, message number,
         # key and message of the last entry in `group`.
-        running: Any = _NO_KIND
-        running_as = running_to = None
-        like: Any = None
+        last_code: Any = _NO_CODE
+        last_number = last_key = None
+        last_message: Any = None
         try:
             for frame in frames:
                 code = frame[0]
-                if code == running:
+                if code == last_code:
                     if code == TELL:
-                        if frame[1] == running_as and frame[2] == running_to and codec.failure is None:
+                        if frame[1] == last_number and frame[2] == last_key and codec.failure is None:
                             args = (frame[4],) if len(frame) == 5 else frame[4:]
-                            group.append((like, args, None, None, 0, _FOREVER, light, None))
+                            group.append((last_message, args, None, None, 0, _FOREVER, light, None))
                             continue
-                    elif frame[2] == running_as and frame[3] == running_to and codec.failure is None:
+                    elif frame[2] == last_number and frame[3] == last_key and codec.failure is None:
                         number, deadline = frame[1], now + frame[4] * 0.001
                         if type(number) is not int or type(deadline) is not float:
                             raise CodecError(_NO_REQUEST)
-                        group.append((like, frame[6:], None, self, number, deadline, light, None))
+                        group.append((last_message, frame[6:], None, self, number, deadline, light, None))
                         continue
                 if codec.failure is None:
                     if code == REPLY:
@@ -289,7 +293,7 @@ class Link(Outbound):
                             if is_large or (cell.task is None and cell.since != now and message.may_begin):
                                 if filled is not None:
                                     grouped += self._fill(filled, group)
-                                    filled, running = None, _NO_KIND
+                                    filled, last_code = None, _NO_CODE
                                 count += 1
                                 self._request(cell, message, frame, now, count + grouped == 1)
                                 continue
@@ -299,9 +303,9 @@ class Link(Outbound):
                             if cell is not filled:
                                 if filled is not None:
                                     grouped += self._fill(filled, group)
-                                filled, running = cell, _NO_KIND
+                                filled, last_code = cell, _NO_CODE
                             if not cancelled:
-                                running, like, running_as, running_to = code, message, frame[2], frame[3]
+                                last_code, last_message, last_number, last_key = code, message, frame[2], frame[3]
                             group.append((message, frame[6:], None, self, number, deadline, light, None))
                             continue
                     elif code == TELL:
@@ -311,19 +315,19 @@ class Link(Outbound):
                             if cell is not filled:
                                 if filled is not None:
                                     grouped += self._fill(filled, group)
-                                filled, running = cell, _NO_KIND
+                                filled, last_code = cell, _NO_CODE
                             chain = light
                             if not is_large:
-                                running, like, running_as, running_to = code, message, frame[1], frame[2]
+                                last_code, last_message, last_number, last_key = code, message, frame[1], frame[2]
                             elif self._size:
                                 chain = account.chain((), self._size)
                                 account.add(chain.weight)
-                                heavy_ones += 1
+                                large_count += 1
                             group.append((message, frame[4:], None, None, 0, _FOREVER, chain, None))
                             continue
                 if filled is not None:
                     grouped += self._fill(filled, group)
-                    filled, running = None, _NO_KIND
+                    filled, last_code = None, _NO_CODE
                 count += 1
                 if codec.failure is not None:
                     self._undecodable(frame)
@@ -336,8 +340,8 @@ class Link(Outbound):
             if filled is not None:
                 grouped += self._fill(filled, group)
             self.received += count + grouped
-            if grouped > heavy_ones:
-                account.add((grouped - heavy_ones) * LIGHT)
+            if grouped > large_count:
+                account.add((grouped - large_count) * LIGHT)
 
     def _fill(self, cell: Cell, group: list[Envelope]) -> int:
         """Move a run of messages for one actor into its mailbox, and return their number."""
@@ -399,8 +403,8 @@ class Link(Outbound):
         """Deliver messages singly while the peer is held back (see `Mailbox.accept_lent`). Yield other frames."""
         if self.account.is_refusing:
             frames = self._refusing(frames)
-        if self.sieve is not None:
-            frames = self.sieve(frames)
+        if self.frame_filter is not None:
+            frames = self.frame_filter(frames)
         for frame in frames:
             code = frame[0]
             if self.codec.failure is None and code in (REQUEST, TELL):
@@ -486,7 +490,7 @@ class Link(Outbound):
                 self.incoming.lost(kind, message, frame[2], frame[3])
             case wire.SYSTEM:
                 if type(frame[1]) is not int or type(frame[2]) is not str:
-                    raise CodecError("a verb that is none")
+                    raise CodecError("a node call with an invalid number or verb")
                 self.incoming.system(self, frame[1], frame[2], frame[3:])
             case wire.FOR_CLIENT:
                 self.incoming.for_client(self, frame)
@@ -494,7 +498,7 @@ class Link(Outbound):
                 self.hold_back("peer", frame[1] is True)
             case wire.BYE:
                 self.trouble = "it has left the cluster"
-                self.is_silent = True
+                self.has_sent_bye = True
             case _:
                 raise CodecError(f"a frame of unknown kind {code!r}")
 
@@ -502,7 +506,9 @@ class Link(Outbound):
         if len(self.messages) >= wire.DEFINITIONS:
             raise CodecError(f"it has defined {len(self.messages)} messages, as many as one connection may")
         if not (isinstance(class_name, str) and isinstance(name, str)) or max(len(class_name), len(name)) > NAME_MAX:
-            raise CodecError(f"it has defined a message whose name is none, or longer than {NAME_MAX} characters")
+            raise CodecError(
+                f"it has defined a message whose name is not a string, or longer than {NAME_MAX} characters"
+            )
         try:
             kind = self._learn(class_name, blob)
         except CodecError as error:
@@ -545,8 +551,8 @@ class Link(Outbound):
 
 
 _FOREVER = float("inf")
-_NO_KIND = object()
+_NO_CODE = object()
 """A sentinel that differs from any frame code a peer can send."""
 
-_NO_REQUEST = "a request whose number or limit is none"
+_NO_REQUEST = "a request with an invalid number or timeout"
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X, wire.FOR_CLIENT})

@@ -35,7 +35,7 @@ FLUSH_AT = 128
 ANSWERS_KEPT = 1.0
 """Seconds a reply waits for a connection to the caller's node."""
 
-NO, HEARING, TICK = range(3)
+NO, READ, TICK = range(3)
 """Batching modes: off, until the current read has been processed, or until the end of the tick."""
 
 
@@ -76,7 +76,7 @@ class Outbound:
         """Replies that wait for a connection: (caller's incarnation, call number, frame, buffers)."""
         self._controls = 0
         self._gathers = NO
-        self._leads = False
+        self._writes_at_once = False
         """Whether data was received since the last write. If so, the next message is written at once."""
         self._is_granted = False
         """Whether the current read granted credit. That indicates sustained traffic, which gains from batching."""
@@ -93,11 +93,11 @@ class Outbound:
 
     def connect_soon(self) -> None:
         """Start connecting in the background. Implemented by `Link`."""
-        raise AssertionError("an outlet is connected by its link")
+        raise AssertionError("implemented by Link")
 
     def _bulk_sent(self, route: Route) -> None:
         """Send the messages that were queued behind a large message. Implemented by `Link`."""
-        raise AssertionError("routes know links")
+        raise AssertionError("implemented by Link")
 
     # ---- sending -------------------------------------------------------------------------------
 
@@ -118,7 +118,7 @@ class Outbound:
         Otherwise a sequential caller would lose one loop iteration and one poll per call. Concurrent callers pay one
         extra small batch per tick.
         """
-        if self._leads:
+        if self._writes_at_once:
             self.flush()
         else:
             self._gather_for_a_tick()
@@ -134,14 +134,14 @@ class Outbound:
     def hears(self) -> None:
         """Start a read: batch replies until `heard` is called."""
         if not self._gathers:
-            self._gathers = HEARING
+            self._gathers = READ
             self._waited = self.account.waiting
 
     def heard(self) -> None:
         """Finish a read: write the replies, unless newly queued messages may add theirs within this tick."""
-        self._leads = not self._is_granted
+        self._writes_at_once = not self._is_granted
         self._is_granted = False
-        if self._gathers == HEARING:
+        if self._gathers == READ:
             if self.account.waiting > self._waited:
                 self._gather_for_a_tick()
             else:
@@ -167,9 +167,13 @@ class Outbound:
         The lease is checked here, because the loop may have been blocked since the turn that produced the frames.
         """
         if self._out:
-            if boot_time() >= self.gate.until and self.connection is not None and not self._may_sort():
+            if (
+                boot_time() >= self.gate.until
+                and self.connection is not None
+                and not self._drop_effects_unless_waiting()
+            ):
                 return
-            self._leads = False
+            self._writes_at_once = False
             out, self._out = self._out, []
             controls, self._controls = self._controls, 0
             connection = self.connection
@@ -188,11 +192,11 @@ class Outbound:
             self.connection.drop_effects()
         return True
 
-    def _may_sort(self) -> bool:
+    def _drop_effects_unless_waiting(self) -> bool:
         """Handle an expired lease: return False to wait for it, or drop the effects of turns and return True."""
         if self.lease_watch.hold(self):
             return False
-        self._leave_out()
+        self._drop_effects()
         return True
 
     def go_on(self) -> None:
@@ -207,7 +211,7 @@ class Outbound:
         connection = self.connection
         if connection is None:
             return
-        self._leave_out()
+        self._drop_effects()
         out, self._out = self._out, []
         self._controls = 0
         if out:
@@ -215,7 +219,7 @@ class Outbound:
         connection.drop_effects()
         connection.go_on()
 
-    def _leave_out(self) -> None:
+    def _drop_effects(self) -> None:
         """Remove the effects of turns from the batch, and report an error for each."""
         out, self._out = self._out, []
         told: set[int] = set()
@@ -224,22 +228,22 @@ class Outbound:
                 case Answer(number):
                     if number not in told:
                         told.add(number)
-                        self._out.append(self._instead(number))
+                        self._out.append(self._suppressed_reply(number))
                 case Request(number):
                     call = self.router.calls.pop(number, None)
                     error = self.lease_watch.suppressed(NOT_SENT)
                     if call is not None:
                         call.fail(self.incoming.blamed(call, error))
                 case Told(message_number):
-                    self._not_told(self._defined[message_number])
+                    self._record_dropped_tell(self._defined[message_number])
                 case None:
                     self._out.append(frame)
 
-    def _not_told(self, message: Message) -> None:
+    def _record_dropped_tell(self, message: Message) -> None:
         error = self.lease_watch.suppressed(NOT_SENT)
         self.incoming.host.dead.add(message.class_name, message.name, str(error))
 
-    def _instead(self, number: int) -> bytes:
+    def _suppressed_reply(self, number: int) -> bytes:
         """Return the error frame that replaces a suppressed reply, and stop the call's stream, if any."""
         error = self._packed_error(self.lease_watch.suppressed())
         self.incoming.host.stop_stream(self, number)
@@ -316,7 +320,7 @@ class Outbound:
         match effect:
             case Answer(number):
                 self._behind.pop(number, None)
-                self._out.append(self._instead(number))
+                self._out.append(self._suppressed_reply(number))
                 if not self._gathers:
                     self._gather_for_a_tick()
             case Request(number):
@@ -324,7 +328,7 @@ class Outbound:
                 if call is not None:
                     call.fail(self.incoming.blamed(call, self.lease_watch.suppressed(NOT_SENT)))
             case Told(message_number):
-                self._not_told(self._defined[message_number])
+                self._record_dropped_tell(self._defined[message_number])
 
     def send_cancel(self, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a call at the peer. If `expired`, the peer reports where the call was."""
@@ -353,9 +357,9 @@ class Outbound:
                 frame, buffers = self.pack_parts([wire.REPLY, number, value])
             self._send_answer(number, frame, buffers)
         except CodecError as error:
-            self.fail(number, unencodable(None, None, self.node_id, self._as_said(value, error)))
+            self.fail(number, unencodable(None, None, self.node_id, self._explain(value, error)))
 
-    def _as_said(self, value: Any, error: CodecError) -> CodecError:
+    def _explain(self, value: Any, error: CodecError) -> CodecError:
         """Return an encoding error whose path is relative to `value` instead of the enclosing frame."""
         return error if error.path is None else self.codec.explain(value, "value")
 
@@ -412,7 +416,7 @@ class Outbound:
         try:
             frame, buffers = self.pack_parts([wire.ITEM, number, value])
         except CodecError as refused:
-            raise self._as_said(value, refused) from None
+            raise self._explain(value, refused) from None
         size = len(frame) + sum(buffer.nbytes for buffer in buffers)
         if size >= wire.PIECE_BYTES and self.is_up and (error := self.too_large(size)) is not None:
             raise error  # the peer would close the connection, failing all its pending calls

@@ -32,10 +32,11 @@ from ...security.trust import explained, has_expired
 from ...security.tunnel import Tunnel
 from ..codec.codec import Codec
 from ..transport.connection import Connection
-from ..transport.frames import BYE, PROTOCOL, framed
+from ..transport.frames import BYE, framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
-from .certificate_renewal import Pledges
+from .certificate_renewal import CertificateRenewal
+from .hello import Handshake, int_field
 from .link import Link
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
-LAST_WORDS = 1.0
+LINGER = 1.0
 """Seconds a leaving node waits for its peers' last messages, and for its own to be written."""
 
 
@@ -65,7 +66,6 @@ class Peers:
     ) -> None:
         """Start with no links. The node's address and incarnation are set from the view."""
         self.node_id = trust.node_id
-        self.cluster = trust.cluster
         self.trust = trust
         self.config = config
         self.router = router
@@ -77,7 +77,9 @@ class Peers:
         self.links: dict[str, Link] = {}
         self._codec = codec
         self._plain_codec = plain_codec
-        self._allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
+        self._kinds = host.kinds
+        self._routes = router.routes
+        self.handshake = Handshake(trust, config, lambda: self._kinds.members, self._mark_expired)
         self._refused = 0
         self._dials: dict[str, asyncio.Task[None]] = {}
         self._attempted: set[Link] = set()
@@ -85,15 +87,15 @@ class Peers:
         self._last_dial = 0
         self._lingering: dict[Link, None] = {}
         """Links to members that have left, kept open for their last messages."""
-        self._greeting = PendingHandshakes(config, lambda: host.kinds.members)
-        self._pledges = Pledges(trust, config.handshake_timeout)
+        self._greeting = PendingHandshakes(config, lambda: self._kinds.members)
+        self._renewals = CertificateRenewal(trust, config.handshake_timeout)
         self._known: dict[str, bool] = {}
         """Whether each member is leaving, by node id."""
         self.on_up: Callable[[str], None] = lambda node_id: None
         """Called with a peer's id when it is connected."""
-        self._over: set[str] = set()
+        self._expired: set[str] = set()
         """Members whose certificate has expired. They cannot connect until they present a new one."""
-        self.on_over: Callable[[str], None] = lambda node_id: None
+        self.on_expired: Callable[[str], None] = lambda node_id: None
         """Called with a member's id when its certificate is found to have expired."""
         self._rng = random.Random(self.node_id)
         self._stopped = False
@@ -110,8 +112,8 @@ class Peers:
                 self.incoming,
                 self._codec,
                 self._dial,
-                self.host.kinds.learn,
-                self.host.kinds.blob,
+                self._kinds.learn,
+                self._kinds.blob,
             )
         return link
 
@@ -129,12 +131,12 @@ class Peers:
 
     def is_over(self, node_id: str) -> bool:
         """Return whether a member's certificate has expired, so that it cannot be connected."""
-        return node_id in self._over
+        return node_id in self._expired
 
-    def _note_over(self, node_id: str) -> None:
-        if node_id in self._known and node_id not in self._over:
-            self._over.add(node_id)
-            self.on_over(node_id)
+    def _mark_expired(self, node_id: str) -> None:
+        if node_id in self._known and node_id not in self._expired:
+            self._expired.add(node_id)
+            self.on_expired(node_id)
 
     def stats(self) -> dict[str, int | float]:
         """Return the link counters by name."""
@@ -151,17 +153,17 @@ class Peers:
         for gone in sorted(self._known.keys() - members):
             self._drop(gone, has_left=self._known[gone])
         self._known = members
-        self._over &= members.keys()
+        self._expired &= members.keys()
         self.trust.seated = frozenset(members)
         for member in view.members:
             link = self.links.get(member.id)
             if link is None or link.connection is None:
                 continue
             if 0 < link.incarnation < member.incarnation:
-                link.down(link.connection, "that run of the node is over")
+                link.down(link.connection, "the node has restarted")
                 continue
             try:
-                self._check_pinned(member.id, link.identity)
+                self.handshake.check_pinned(member.id, link.identity)
             except HandshakeRefused as error:
                 self.log.warning("dropped a connection", peer=member.id, reason=str(error))
                 link.down(link.connection, str(error))
@@ -180,26 +182,28 @@ class Peers:
             elif link.peer not in self._known and not self.trust.accepts(identity):
                 why = f"{identity} is no member, and its certificate is by a key of the secret that was dropped"
             else:
-                if link.peer in self._known and self._pledges.is_due(connection, identity):
+                if link.peer in self._known and self._renewals.is_due(connection, identity):
                     self.host.background(self._renew(link, connection))
                 continue
             self.log.warning("dropped a connection", peer=link.peer, reason=why)
             link.down(connection, why)
             if self.trust.is_over(identity):
-                self._note_over(link.peer)
+                self._mark_expired(link.peer)
 
     async def _renew(self, link: Link, connection: Connection) -> None:
         """Exchange current certificates with the peer of an open connection."""
-        member = self.host.kinds.members.get(link.peer)
+        member = self._kinds.members.get(link.peer)
         if member is None:
             return
         try:
-            identity, hello = await self._pledges.show(connection, member.address, member.id, self._hello(member.id))
-            self._check(hello, member.id, identity)
+            identity, hello = await self._renewals.present(
+                connection, member.address, member.id, self._hello(member.id)
+            )
+            self.handshake.check(hello, member.id, identity)
         except (HandshakeRefused, OSError) as error:
             self.log.debug("a new certificate was not taken", peer=link.peer, reason=explained(error))
         else:
-            self._rest_on(link, connection, identity, hello)
+            self._switch_certificate(link, connection, identity, hello)
 
     def _renewed(self, connection: Connection, hello: dict[str, Any]) -> None:
         """Handle a peer's request to renew the certificate of an open connection.
@@ -210,23 +214,25 @@ class Peers:
         link = self.links.get(str(hello["node"]))
         if link is None or link.connection is None or connection.identity is None:
             raise HandshakeRefused("it has shown a new certificate for a connection that is not there")
-        answer = self._hello(link.peer) | {"renews": self._pledges.answer(link.connection, hello)}
-        self._rest_on(link, link.connection, connection.identity, hello)
+        answer = self._hello(link.peer) | {"renews": self._renewals.answer(link.connection, hello)}
+        self._switch_certificate(link, link.connection, connection.identity, hello)
         assert connection.transport is not None
         connection.transport.write(framed(answer))
         self._greeting.discard(connection)
         connection.close()
 
-    def _rest_on(self, link: Link, connection: Connection, identity: Identity, hello: dict[str, Any]) -> None:
+    def _switch_certificate(
+        self, link: Link, connection: Connection, identity: Identity, hello: dict[str, Any]
+    ) -> None:
         """Switch to a peer's new certificate, unless it changes the peer between limited and unlimited."""
-        self._heed(identity, hello)
+        self._learn_accepted_keys(identity, hello)
         old = link.identity
         if link.connection is not connection or old is None or (old.allow is None) != (identity.allow is None):
             return
-        link.identity = connection.identity = identity
-        link.sieve = self.incoming.guard.sieve(link, self.incoming.seals)
+        connection.identity = identity
+        link.set_identity(identity)
 
-    def _heed(self, identity: Identity | None, hello: dict[str, Any]) -> None:
+    def _learn_accepted_keys(self, identity: Identity | None, hello: dict[str, Any]) -> None:
         """Learn which keys of the secret are still accepted, if the peer holds the secret."""
         if identity is not None and not self.trust.was_issued(identity):
             self.trust.heed(hello.get("accepts"))
@@ -250,16 +256,16 @@ class Peers:
             # The peer keeps forwarding messages until it receives BYE, and then closes the connection.
             link.send_frame([BYE])
             self._lingering[link] = None
-            self.router.loop.call_later(2 * LAST_WORDS, self._let_go, link)
+            self.router.loop.call_later(2 * LINGER, self._close_link, link)
         else:
-            self._let_go(link)
+            self._close_link(link)
 
-    def _let_go(self, link: Link) -> None:
+    def _close_link(self, link: Link) -> None:
         self._lingering.pop(link, None)
         if link.connection is not None:
             link.down(link.connection, "the node has left the cluster or was lost")
         else:
-            self.router.routes.peer_gone(link)
+            self._routes.peer_gone(link)
 
     def go_on(self) -> None:
         """Do nothing when the lease is regained: waiting links are notified directly."""
@@ -307,9 +313,9 @@ class Peers:
                 delay = min(delay * 2, LAST_RETRY)
 
     async def _attempt(self, link: Link) -> None:
-        member = self.host.kinds.members.get(link.peer)
+        member = self._kinds.members.get(link.peer)
         if member is None:
-            raise Unreachable(f"node {link.peer} is no member of the present view")
+            raise Unreachable(f"node {link.peer} is not a member of the current view")
         hostname, _, port = member.address.rpartition(":")
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[None] = loop.create_future()
@@ -321,14 +327,14 @@ class Peers:
 
         def opened(connection: Connection) -> None:
             try:
-                self._identify(connection, link.peer)
+                self.handshake.identify(connection, link.peer)
             except HandshakeRefused as error:
                 refuse(connection, error)
                 return
             assert connection.transport is not None
             prologue = b"" if self.trust.is_encrypted else preamble(LINKS)
             hello = self._hello(link.peer, connection.identity) | {"dials": number}
-            connection.transport.write(prologue + framed(hello | {"pledge": self._pledges.give(connection)}))
+            connection.transport.write(prologue + framed(hello | {"pledge": self._renewals.create_token(connection)}))
 
         def refuse(connection: Connection, error: Exception) -> None:
             if not answer.done():
@@ -339,11 +345,11 @@ class Peers:
             try:
                 if hello.get("busy"):
                     raise Unreachable(f"node {link.peer} is dialling this node itself")
-                self._check(hello, link.peer, connection.identity)
+                self.handshake.check(hello, link.peer, connection.identity)
             except (HandshakeRefused, Unreachable) as error:
                 refuse(connection, error)
                 return
-            link.void_dials = _dials_of(hello)
+            link.stale_dials = int_field(hello, "dials")
             self._up(link, connection, hello)
             if not answer.done():
                 answer.set_result(None)
@@ -351,7 +357,7 @@ class Peers:
         def closed(connection: Connection, why: str) -> None:
             if connection.link is None:
                 if has_expired(connection.error):
-                    self._note_over(link.peer)
+                    self._mark_expired(link.peer)
                 if not answer.done():
                     kind = HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable
                     answer.set_exception(kind(f"no handshake with node {link.peer} at {member.address}: {why}"))
@@ -382,7 +388,7 @@ class Peers:
             sock.close()
             return
         fail_fast(sock)
-        connection = self._connection(self._accepted, self._greeted, self._ended)
+        connection = self._connection(self._accepted, self._on_hello, self._ended)
         context = self.trust.serving(LINKS)
         protocol = connection if context is None else Tunnel(context, connection, is_server=True)
         self._greeting.add(connection, sock)
@@ -394,17 +400,17 @@ class Peers:
             sock.close()
         finally:
             if connection in self._greeting:
-                self._ended(connection, "it said no hello in time")
+                self._ended(connection, "the peer sent no hello in time")
                 if raw is not None:
                     raw.abort()
 
     def _accepted(self, connection: Connection) -> None:
         try:
-            self._identify(connection, None)
+            self.handshake.identify(connection, None)
         except HandshakeRefused as error:
-            self._turn_away(connection, error)
+            self._reject(connection, error)
 
-    def _turn_away(self, connection: Connection, error: HandshakeRefused) -> None:
+    def _reject(self, connection: Connection, error: HandshakeRefused) -> None:
         self._greeting.discard(connection)
         self._refused += 1
         assert connection.transport is not None
@@ -413,30 +419,30 @@ class Peers:
         connection.transport.write(framed({"refused": str(error)}))
         connection.close()
 
-    def _greeted(self, connection: Connection, hello: dict[str, Any]) -> None:
+    def _on_hello(self, connection: Connection, hello: dict[str, Any]) -> None:
         assert connection.transport is not None
         try:
-            self._check(hello, None, connection.identity)
-            self._check_meant(hello)
+            self.handshake.check(hello, None, connection.identity)
+            self.handshake.check_addressee(hello, self.incarnation)
             if "renews" in hello:
                 self._renewed(connection, hello)
                 return
             self._check_room(connection.identity)
         except HandshakeRefused as error:
-            self._turn_away(connection, error)
+            self._reject(connection, error)
             return
         self._greeting.discard(connection)
         peer = str(hello["node"])
         link = self.link(peer)
         dial = self._dials.get(peer)
         dialling = link in self._attempted and not link.is_up
-        if (dialling and self.node_id < peer) or _dials_of(hello) <= link.void_dials:
+        if (dialling and self.node_id < peer) or int_field(hello, "dials") <= link.stale_dials:
             connection.transport.write(framed({"refused": "busy", "busy": True}))
             connection.close()
             return
-        answer = self._hello(peer, connection.identity) | {"pledge": self._pledges.give(connection)}
+        answer = self._hello(peer, connection.identity) | {"pledge": self._renewals.create_token(connection)}
         connection.transport.write(framed(answer))
-        link.void_dials = _dials_of(hello)
+        link.stale_dials = int_field(hello, "dials")
         if dial is not None:
             del self._dials[peer]
             dial.cancel()
@@ -456,87 +462,7 @@ class Peers:
         return Connection(opened, greet, closed, self.config.bulk_window_bytes, self.allowance)
 
     def _hello(self, to: str, identity: Identity | None = None) -> dict[str, Any]:
-        member = self.host.kinds.members.get(to)
-        return {
-            "protocol": list(PROTOCOL),
-            "cluster": self.cluster,
-            "node": self.node_id,
-            "incarnation": self.incarnation,
-            "address": self.address,
-            "to": to,
-            "to_incarnation": 0 if member is None else member.incarnation,
-            "pickle": self._pickles_with(identity),
-            "max_message": self.config.max_message_bytes,
-            "in_flight": self.config.link_in_flight_bytes,
-            "dials": self._last_dial,
-            "accepts": list(self.trust.accepted),
-        }
-
-    def _identify(self, connection: Connection, expected: str | None) -> None:
-        """Note who has proved to be at the other end.
-
-        Raises:
-            HandshakeRefused: If it is nobody who has business here, or not the node that was dialled.
-        """
-        if self.trust.is_encrypted:
-            assert connection.transport is not None
-            tls = connection.transport.get_extra_info("ssl_object")
-            connection.identity = self.trust.peer(tls, LINKS, expected)
-
-    def _check(self, hello: dict[str, Any], expected: str | None, identity: Identity | None) -> None:
-        """Refuse a peer that does not fit.
-
-        Raises:
-            HandshakeRefused: Naming both sides' values.
-        """
-        if "refused" in hello:
-            raise HandshakeRefused(f"the peer says: {hello['refused']}")
-        node = hello.get("node")
-        if not isinstance(node, str):
-            raise HandshakeRefused(f"it says that it is node {node!r}, which is no node's id")
-        protocol = hello.get("protocol")
-        if not (
-            isinstance(protocol, list)
-            and len(protocol) == 2  # pyright: ignore[reportUnknownArgumentType]
-            and all(isinstance(version, int) for version in protocol)  # pyright: ignore[reportUnknownVariableType]
-            and protocol[0] <= PROTOCOL[1]
-            and protocol[1] >= PROTOCOL[0]
-        ):
-            raise HandshakeRefused(
-                f"node {node} speaks protocol versions {protocol}, node {self.node_id} speaks {list(PROTOCOL)}: "
-                f"upgrade the older one"
-            )
-        if hello.get("cluster") != self.cluster:
-            raise HandshakeRefused(
-                f"node {node} belongs to cluster {hello.get('cluster')!r}, node {self.node_id} to {self.cluster!r}: "
-                f"give both the same Node(cluster=…), or keep them apart"
-            )
-        if expected is not None and node != expected:
-            raise HandshakeRefused(f"node {expected} was dialled, and node {node} answered: its address was reused")
-
-        if identity is not None and not identity.speaks_for(node):
-            raise HandshakeRefused(
-                f"it tells node {self.node_id} that it is node {node}, and its certificate is that of {identity}"
-            )
-        if identity is not None and self.trust.is_over(identity):  # by this node's clock; TLS knows the machine's
-            self._note_over(node)
-            raise HandshakeRefused(f"the certificate of {identity} has ended; `ringcast secret issue` makes a new one")
-        if identity is not None and not self.trust.accepts(identity):  # the handshake was begun before the change
-            raise HandshakeRefused(f"{identity} has shown a certificate by a key of the secret that was dropped")
-        self._check_pinned(node, identity)
-
-    def _check_pinned(self, node_id: str, identity: Identity | None) -> None:
-        """Refuse who has another key than the view's member of that id: a node has one from start to end.
-
-        Raises:
-            HandshakeRefused: Naming both keys.
-        """
-        member = self.host.kinds.members.get(node_id)
-        if member is not None and member.key and identity is not None and identity.key != member.key:
-            raise HandshakeRefused(
-                f"member {node_id} of the view has the key {member.key.hex()[:16]}…, and who says to be it has proved "
-                f"{identity.key.hex()[:16]}…: it is another process"
-            )
+        return self.handshake.hello(to, identity, self.incarnation, self.address, self._last_dial)
 
     def _check_room(self, identity: Identity | None) -> None:
         if identity is not None and identity.allow is not None:
@@ -544,52 +470,36 @@ class Peers:
             if sum(other is not None and other.key == identity.key for other in others) >= LIMITED_MAX:
                 raise HandshakeRefused(f"{LIMITED_MAX} nodes with the credential of {identity} are connected already")
 
-    def _check_meant(self, hello: dict[str, Any]) -> None:
-        meant, incarnation = hello.get("to"), hello.get("to_incarnation")
-        if meant != self.node_id or incarnation not in (0, self.incarnation):
-            raise HandshakeRefused(
-                f"node {hello.get('node')} dialled node {meant} (incarnation {incarnation}), and this is node "
-                f"{self.node_id} (incarnation {self.incarnation}): its address was reused"
-            )
-
     def _up(self, link: Link, connection: Connection, hello: dict[str, Any]) -> None:
-        self._over.discard(link.peer)
-        self._pledges.take(connection, hello)
-        self._heed(connection.identity, hello)
-        room = hello.get("in_flight")
-        connection.room = room if isinstance(room, int) else 0
-        theirs = hello.get("max_message")
-        ours = self.config.max_message_bytes
-        pickles = self._pickles_with(connection.identity) and hello.get("pickle") is True
-        codec = self._codec if pickles else self._plain_codec
-        run = hello.get("incarnation")
-        link.incarnation = run if isinstance(run, int) else 0
-        link.up(connection, codec, min(theirs, ours) if isinstance(theirs, int) else ours)
+        self._expired.discard(link.peer)
+        self._renewals.record_token(connection, hello)
+        self._learn_accepted_keys(connection.identity, hello)
+        connection.room = int_field(hello, "in_flight")
+        link.incarnation = int_field(hello, "incarnation")
+        codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
+        link.up(connection, codec, self.handshake.max_message(hello))
         self.on_up(link.peer)
-
-    def _pickles_with(self, identity: Identity | None) -> bool:
-        return self._allows_pickle and (identity is None or identity.allow is None)
 
     # ---- shutdown ----------------------------------------------------------------------------
 
-    async def hear_out(self) -> None:
-        """Wait until every connected member has sent BYE, for about `LAST_WORDS` seconds at most."""
-        for _ in range(round(LAST_WORDS / 0.005)):
+    async def wait_for_byes(self) -> None:
+        """Wait until every connected member has sent BYE, for about `LINGER` seconds at most."""
+        for _ in range(round(LINGER / 0.005)):
             links = (link for peer, link in self.links.items() if peer in self._known)
-            if all(link.is_silent or not link.is_up for link in links):
+            if all(link.has_sent_bye or not link.is_up for link in links):
                 break
             await asyncio.sleep(0.005)
 
-    async def pay(self) -> None:
-        """Wait until pending replies and forwarded messages are written, for about `LAST_WORDS` seconds at most."""
-        for _ in range(round(LAST_WORDS / 0.01)):
+    async def wait_until_sent(self) -> None:
+        """Wait until pending replies and forwarded messages are written, for about `LINGER` seconds at most."""
+        for _ in range(round(LINGER / 0.01)):
             if not any(link.owes for link in self.links.values()):
                 break
             await asyncio.sleep(0.01)
 
     async def stop(self) -> None:
         """Send BYE and close all connections."""
-        await self.pay()
+        await self.wait_until_sent()
         for link in self.links.values():
             for parcel in link.backlog:
                 self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could send it on")
@@ -610,8 +520,3 @@ class Peers:
             await asyncio.sleep(0.01)
         for connection in open_connections:
             connection.abort("the node has left")
-
-
-def _dials_of(hello: dict[str, Any]) -> int:
-    dials = hello.get("dials")
-    return dials if isinstance(dials, int) else 0

@@ -55,9 +55,9 @@ class Review:
     def begin(self) -> None:
         """Start the background task, unless it is running."""
         if self._task is None:
-            self._task = self._host.background(self._go_around())
+            self._task = self._host.background(self._run_rounds())
 
-    async def _go_around(self) -> None:
+    async def _run_rounds(self) -> None:
         is_needed = True
         try:
             while is_needed:
@@ -84,17 +84,17 @@ def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: s
     return None
 
 
-def look_at_calls_of_nodes(host: Host, guard: Guard, cluster: str) -> Iterator[bool]:
+def review_peer_calls(host: Host, guard: Guard, cluster: str) -> Iterator[bool]:
     """Run one `Review` round over the calls that other nodes have sent here, including those for clients."""
     for cell in host.cells():
         for envelope in _envelopes(cell):
-            sink = envelope[3]
-            for asker, number in sink.waiting() if isinstance(sink, Remembered) else [(sink, envelope[4])]:
+            message, _, _, sink, first_number, *_ = envelope
+            for asker, number in sink.waiting() if isinstance(sink, Remembered) else [(sink, first_number)]:
                 caller = None if asker is None else _caller(asker, cluster)
                 if asker is None or caller is None:
                     yield False
                     continue
-                error = refusal(guard, caller, cell.kind.name, cell.key, envelope[0].name)
+                error = refusal(guard, caller, cell.kind.name, cell.key, message.name)
                 if error is not None and cell.holds(envelope):
                     asker.fail(number, error)
                     withdraw(cell, asker, number)
@@ -127,11 +127,11 @@ def withdraw(cell: Cell, asker: Sink, number: int) -> None:
     callers wait for it.
     """
     for envelope in _envelopes(cell):
-        sink = envelope[3]
+        _, _, _, sink, first_number, *_ = envelope
         if isinstance(sink, Remembered) and (asker, number) in sink.waiting():
             sink.dismiss(asker, number)
             if not sink.waiting() and any(envelope is one for one in cell.queue or ()):
                 sink.forget()
-                cancel_call(cell, sink, envelope[4], expired=False)
+                cancel_call(cell, sink, first_number, expired=False)
             return
     cancel_call(cell, asker, number, expired=False)

@@ -22,15 +22,15 @@ class Route:
     """This node's sending state for one actor."""
 
     __slots__ = (
+        "ask_load",
         "credit",
-        "crowd",
         "held",
         "kept",
         "key",
         "kind",
         "link",
         "node",
-        "strain",
+        "tell_load",
         "used",
         "version",
         "waiting",
@@ -51,9 +51,9 @@ class Route:
         self.waiting: deque[Parcel] = NOTHING
         """Queued messages. Add to it only with `wait`."""
         self.used = 0.0
-        self.strain: RemoteLoad | None = None
+        self.ask_load: RemoteLoad | None = None
         """The load estimate for asks while the actor is overloaded, otherwise None."""
-        self.crowd: RemoteLoad | None = None
+        self.tell_load: RemoteLoad | None = None
         """The load estimate for tells while they wait long for mailbox space, otherwise None."""
 
     def wait(self, parcel: Parcel) -> None:

@@ -80,7 +80,7 @@ class Seals:
                     return args, kwargs
             case _:
                 pass
-        raise CodecError("what came as arguments are none")
+        raise CodecError("the arguments are not a list and a map with string keys")
 
     def error(self, error: BaseException) -> list[Any]:
         """Return an error in wire format."""
@@ -108,7 +108,7 @@ class Seals:
             check_msgpack(packed, depth=2)
             parts: Any = cast("Any", msgpack).unpackb(packed)
         except ValueError as error:
-            raise CodecError(f"a node has sent a call for a client whom it does not name: {error}") from None
+            raise CodecError(f"a node has sent a client's call without a valid client identity: {error}") from None
         match parts:
             case [str(), bytes(), None | list(), None | str()]:
                 name, key, patterns, signed_by = cast(
@@ -117,7 +117,7 @@ class Seals:
                 allowed = None if patterns is None else tuple(one for one in patterns if isinstance(one, str))
                 return Identity(CLIENT, self._cluster, name, key, allowed, signed_by)
             case _:
-                raise CodecError("a node has sent a call for a client whom it does not name")
+                raise CodecError("a node has sent a client's call without a valid client identity")
 
 
 def packed_caller(identity: Identity) -> bytes:

@@ -96,12 +96,12 @@ class Parts:
             user=partial(self.options.describe, self.trust) if self.options.describe is not None else None,
         )
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
-        self.peers.on_up, self.peers.on_over = registry.linked, registry.shut_out
+        self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
         lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:
         """Give the parts the event loop on which the node starts."""
-        self.router.loop = self.router.routes.loop = self.router.limits.loop = loop
+        self.router.loop = self.router.routes.loop = self.router.deadlines.loop = loop
         self.host.loop = self.host.runners.loop = self.lease_watch.loop = loop
 
     def _make_codec(self, allow_pickle: bool) -> Codec:

@@ -25,7 +25,7 @@ import socket
 import time
 from collections.abc import Callable, Collection, Mapping
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from uuid import UUID
 
 import msgpack
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
     from ..config import NodeConfig
     from ..registry.rows import Row
     from ..supervision.lifecycle import Lifecycle
-    from .node import Node
 
 MAX_REQUEST: Final = 64 * 1024
 MAX_DEPTH: Final = 16
@@ -89,22 +88,61 @@ def opened(body: bytes) -> dict[str, Any]:
     check_msgpack(body, depth=MAX_DEPTH)
     message = cast("object", msgpack.unpackb(body))  # pyright: ignore[reportUnknownMemberType]
     if not isinstance(message, dict):
-        raise ValueError("it is no map")
+        raise ValueError("it is not a map")
     return cast("dict[str, Any]", message)
+
+
+class ControlledNode(Protocol):
+    """The part of `Node` that the control channel uses."""
+
+    @property
+    def id(self) -> str:
+        """The node's id."""
+        ...
+
+    @property
+    def address(self) -> str:
+        """The node's advertised address."""
+        ...
+
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster."""
+        ...
+
+    @property
+    def ready(self) -> bool:
+        """Whether the node can serve calls."""
+        ...
+
+    def stats(self) -> dict[str, int | float]:
+        """Return the node's counters by name."""
+        ...
+
+    async def leave(self) -> None:
+        """Hand the actors over and leave the cluster."""
+        ...
 
 
 class Control:
     """Serves one node's control channel."""
 
     def __init__(
-        self, node: Node, host: Host, lifecycle: Lifecycle, trust: Trust, membership: Membership, config: NodeConfig
+        self,
+        node: ControlledNode,
+        host: Host,
+        lifecycle: Lifecycle,
+        trust: Trust,
+        membership: Membership,
+        config: NodeConfig,
     ) -> None:
         """Create the server. `trust` authenticates its peers."""
         self._config = config
-        self._shaking: dict[asyncio.Task[Any] | None, None] = {}
+        self._handshakes: dict[asyncio.Task[Any] | None, None] = {}
         self._answering = 0
         self._node = node
         self._host = host
+        self._kinds = host.kinds
         self._lifecycle = lifecycle
         self._trust = trust
         self._membership = membership
@@ -114,12 +152,12 @@ class Control:
     async def serve(self, sock: socket.socket) -> None:
         """Serve one request on a socket whose preamble has been read."""
         me = asyncio.current_task()
-        if len(self._shaking) >= self._config.handshakes_pending:
-            oldest = next(iter(self._shaking))
-            del self._shaking[oldest]
+        if len(self._handshakes) >= self._config.handshakes_pending:
+            oldest = next(iter(self._handshakes))
+            del self._handshakes[oldest]
             assert oldest is not None
             oldest.cancel()
-        self._shaking[me] = None
+        self._handshakes[me] = None
         try:
             async with asyncio.timeout(self._config.handshake_timeout):
                 reader, writer = await accepted(sock, self._trust.serving(CONTROL))
@@ -127,7 +165,7 @@ class Control:
             self.refused += 1  # not logged, because anyone can cause this repeatedly
             return
         finally:
-            self._shaking.pop(me, None)
+            self._handshakes.pop(me, None)
         self._answering += 1
         is_limited = False
         try:
@@ -222,7 +260,7 @@ class Control:
 
     def _waiting_reason(self) -> tuple[View, str]:
         """Return the installed view (or the last known one), and what the node is waiting for."""
-        installed = self._host.kinds.view
+        installed = self._kinds.view
         waiting_reason = self._membership.waiting_reason
         return (
             installed if installed is not None else waiting_reason.view,
@@ -232,16 +270,16 @@ class Control:
     def _actors(self, wanted: str | None, limit: int) -> dict[str, Any]:
         limit = min(limit, MAX_LISTED)
         total, listed = 0, list[dict[str, Any]]()
-        for kind in list(self._host.kinds.by_name.values()):
+        for kind in list(self._kinds.by_name.values()):
             if wanted is None or is_named(kind.name, wanted):
                 total += len(kind.cells)
                 cells = (cell for _, cell in zip(range(limit - len(listed)), kind.cells.values(), strict=False))
-                listed.extend(_shown(cell, self._lifecycle) for cell in cells)
+                listed.extend(_describe_cell(cell, self._lifecycle) for cell in cells)
         for row, why in self._lifecycle.registry.waiting():
             if wanted is None or is_named(row.id[0], wanted):
                 total += 1
                 if len(listed) < limit:
-                    listed.append(_waiting(row, why))
+                    listed.append(_describe_row(row, why))
         return {"total": total, "actors": listed}
 
     def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:
@@ -252,10 +290,10 @@ class Control:
         return {"heard": self._membership.has_heard(token)}
 
     def _locate(self, wanted: str, key: Key) -> dict[str, Any]:
-        host = self._host
-        hosted = {name for member in host.kinds.members.values() for name in member.hosts}
-        kind = host.kinds.named(_full_name(wanted, (hosted | host.kinds.by_name.keys()) - {SYSTEM}))
-        owner = host.kinds.members[host.kinds.owner(kind, key, None)]
+        kinds = self._kinds
+        hosted = {name for member in kinds.members.values() for name in member.hosts}
+        kind = kinds.named(_full_name(wanted, (hosted | kinds.by_name.keys()) - {SYSTEM}))
+        owner = kinds.members[kinds.owner(kind, key, None)]
         return {
             "class": kind.name,
             "actor": display(kind.name, key),
@@ -286,7 +324,7 @@ def _full_name(wanted: str, names: Collection[str]) -> str:
             raise RingcastError(f"{wanted!r} may be any of {', '.join(fitting)}; give the whole name")
 
 
-def _shown(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
+def _describe_cell(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
     now = monotonic()
     running = [] if cell.current is None else [(cell.current, cell.since)]
     running += [(envelope, since) for envelope, _, since, _ in (cell.side or {}).values()]
@@ -303,12 +341,12 @@ def _shown(cell: Cell, lifecycle: Lifecycle) -> dict[str, Any]:
     }
 
 
-def _waiting(row: Row, why: str) -> dict[str, Any]:
+def _describe_row(row: Row, why: str) -> dict[str, Any]:
     """Describe a spawned actor that has a registry row but is not running on any node."""
-    parent = row.parent
+    (class_name, path), parent = row.id, row.parent
     return {
-        "actor": display(row.id[0], (SPAWNED, row.id[1])),
-        "class": row.id[0],
+        "actor": display(class_name, (SPAWNED, path)),
+        "class": class_name,
         "state": f"waiting: {why}",
         "waits_for": why,
         "mailbox": 0,

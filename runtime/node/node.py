@@ -48,7 +48,7 @@ from .watchdog import Watchdog
 A = TypeVar("A")
 
 
-GOODBYES = 1.0
+STOP_NOTICE_TIMEOUT = 1.0
 """Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
 
 REFRESH = 1.0
@@ -166,7 +166,7 @@ class Node:
         self.dead_letters = DeadLetters(self._config.dead_letters, self._trust.node_id)
         self._router = Router.__new__(Router)  # one object for all runs, because refs are bound to it
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
-        self._put_together()
+        self._assemble()
         notify_after_fork(self)
 
     @property
@@ -184,9 +184,9 @@ class Node:
         self._trust = self._options.trust
         self._process = os.getpid()
         self._events.clear()
-        self._put_together()
+        self._assemble()
 
-    def _put_together(self) -> None:
+    def _assemble(self) -> None:
         """Create the parts and the state for one run of the node."""
         self._state = "new"
         self._left: asyncio.Future[None] | None = None
@@ -202,12 +202,13 @@ class Node:
             self._options, config, self._router, self._store, self._authorize, self.dead_letters
         )
         self._host = host = parts.host
+        self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner
         host.kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
         self._cluster_events = ClusterEvents(
             parts,
             on_view=self._changed.set,
-            on_event=self._tell,
-            on_connection=self._take,
+            on_event=self._publish_event,
+            on_connection=self._accept,
             on_failure=self._membership_failed,
         )
         self._membership = self._cluster_events.membership
@@ -312,12 +313,12 @@ class Node:
             await self._membership.announce_leaving()
         await asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
         await self._parts.lifecycle.watchers.handed_over(patience)
-        await self._parts.lifecycle.spawner.handed_over(patience)
-        await self._parts.system.posted(GOODBYES)
-        await self._parts.peers.pay()
+        await self._spawner.handed_over(patience)
+        await self._parts.system.posted(STOP_NOTICE_TIMEOUT)
+        await self._parts.peers.wait_until_sent()
         self._parts.lease_watch.end()
         await self._membership.release()
-        await self._parts.peers.hear_out()
+        await self._parts.peers.wait_for_byes()
 
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""
@@ -367,7 +368,7 @@ class Node:
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        return cast(A, self._host.kinds.ref(cls, key))
+        return cast(A, self._kinds.ref(cls, key))
 
     async def spawn(
         self,
@@ -390,7 +391,7 @@ class Node:
             NodeStopped: If this node is not running.
         """
         self._require_running("spawn")
-        return cast(A, await self._parts.lifecycle.spawner.spawn(props, name, restart, on, None))
+        return cast(A, await self._spawner.spawn(props, name, restart, on, None))
 
     async def supervise(self, cls: type[A], name: str) -> A:
         """Start a supervisor and its children once per cluster, and return the supervisor's ref.
@@ -407,7 +408,7 @@ class Node:
             NodeStopped: If this node is not running.
         """
         self._require_running("supervise")
-        return cast(A, await self._parts.lifecycle.spawner.supervise(cls, name))
+        return cast(A, await self._spawner.supervise(cls, name))
 
     async def stop(self, ref: object) -> None:
         """Stop a spawned actor permanently, or deactivate a keyed actor, and wait until it has stopped.
@@ -416,7 +417,7 @@ class Node:
             NodeStopped: If this node is not running.
         """
         self._require_running("stop")
-        await self._parts.lifecycle.spawner.stop(ref)
+        await self._spawner.stop(ref)
 
     async def locate(self, ref: object) -> Member:
         """Return the member on which an actor runs or would be activated.
@@ -427,7 +428,7 @@ class Node:
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
-        return self._host.kinds.members[await self._parts.lifecycle.spawner.locate(target)]
+        return self._kinds.members[await self._spawner.locate(target)]
 
     # ---- the cluster -----------------------------------------------------------------------------
 
@@ -459,7 +460,7 @@ class Node:
             NodeStopped: If the node has not started.
         """
         self._require_own("view")
-        view = self._host.kinds.view
+        view = self._kinds.view
         if view is None:
             raise NodeStopped(f"node {self.id} has not started; use `async with node:`", certainty=NOT_SENT)
         return view
@@ -471,7 +472,7 @@ class Node:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members in the current view, oldest first."""
+        """The members in the current view, most senior first."""
         return self.view.members
 
     async def wait_for_members(self, n: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
@@ -538,14 +539,14 @@ class Node:
 
     # ---- from the membership ----------------------------------------------------------------------
 
-    def _tell(self, event: Event) -> None:
+    def _publish_event(self, event: Event) -> None:
         for queue in self._events:
             queue.put_nowait(event)
         # `ViewChanged` is a view's last event, so `events()` called after `start()` yields none from the first view.
         if isinstance(event, ViewChanged) and self._first_view is not None and not self._first_view.done():
             self._first_view.set_result(None)
 
-    def _take(self, sock: socket.socket, channel: bytes) -> None:
+    def _accept(self, sock: socket.socket, channel: bytes) -> None:
         if channel == LINKS:
             # Peers may receive the view that admits this node before this node does.
             self._parts.peers.incarnation = self._parts.peers.incarnation or self._membership.me.incarnation
@@ -576,16 +577,17 @@ class Node:
 
         Open connections stay with the parent, and the child must start the node again before using it.
         """
+        # Take no lock here: the thread that held it does not exist in the child.
         if self._state in ("new", "stopped", "inherited"):
             return
         self._state = "inherited"
         self._forget_definitions()
         router, gate = self._router, self._parts.gate
-        router.stopped = self._not_here
+        router.stopped = self._fork_explanation
         router.routes.version += 1  # makes every ref check `router.stopped`
         gate.until = gate.until_monotonic = NEVER
-        self._parts.lease_watch.forked(self._not_here)
-        peers = {split_address(member.address) for member in self._host.kinds.members.values()}
+        self._parts.lease_watch.forked(self._fork_explanation)
+        peers = {split_address(member.address) for member in self._kinds.members.values()}
         for link in self._parts.peers.links.values():
             transport = None if link.connection is None else link.connection.transport
             if transport is not None and (name := transport.get_extra_info("peername")):
@@ -595,7 +597,7 @@ class Node:
         self._membership.forked()
 
     @property
-    def _not_here(self) -> str:
+    def _fork_explanation(self) -> str:
         return (
             f"node {self._trust.node_id} runs in process {self._process}, and process {os.getpid()} was forked from "
             f"that: `async with node:` makes this one a member of its own, and a new Client calls without being one"
@@ -642,7 +644,7 @@ class Node:
 
     def _refuse(self, what: str) -> NoReturn:
         if self._state == "inherited":
-            raise NodeStopped(f"{what}: {self._not_here}", certainty=NOT_SENT, node=self._trust.node_id)
+            raise NodeStopped(f"{what}: {self._fork_explanation}", certainty=NOT_SENT, node=self._trust.node_id)
         if self._state == "stopped":
             how = "has left its cluster, and a node starts once: make a new one"
         else:

@@ -130,7 +130,7 @@ def options(
     if not found.is_local and not found.trust.is_encrypted:
         raise ConfigError(
             f"listen={listen!r} is open to other machines, and tls=False would let each of them in: it is for the "
-            f"loopback only; leave tls=… away, or listen on 127.0.0.1"
+            f"loopback only; omit tls=…, or listen on 127.0.0.1"
         )
     if not found.is_local and not found.trust.is_named:
         raise ConfigError(

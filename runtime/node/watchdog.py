@@ -37,10 +37,10 @@ class Watchdog:
         self._give_up = give_up
         self._log = get_logger("ringcast").bind(node=node_id)
         self._beat = 0.0
-        self._told = 0.0
-        self._looked = self._used = 0.0
+        self._reported_beat = 0.0
+        self._checked_at = self._cpu_time = 0.0
         """The monotonic time and the process's CPU time at the last check."""
-        self._away = self._away_at_beat = 0.0
+        self._suspended = self._suspended_at_beat = 0.0
         """Total seconds the process was suspended, up to now and up to the last heartbeat."""
         self._thread = TickThread(f"ringcast watchdog {node_id}", BEAT, self._look)
 
@@ -48,7 +48,7 @@ class Watchdog:
         """Start watching. Must be called on the loop's thread."""
         self._loop = loop
         self._watched = threading.get_ident()
-        self._looked, self._used = monotonic(), process_time()
+        self._checked_at, self._cpu_time = monotonic(), process_time()
         self._on_beat()
         self._thread.start()
 
@@ -60,26 +60,26 @@ class Watchdog:
     def _on_beat(self) -> None:
         now = monotonic()
         if self._beat:
-            self.lag_max = max(self.lag_max, self._late(now) - self._stood_still(now))
-        self._beat, self._away_at_beat = now, self._away
+            self.lag_max = max(self.lag_max, self._late(now) - self._suspended_since_check(now))
+        self._beat, self._suspended_at_beat = now, self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
 
     def _late(self, now: float) -> float:
         """Return how many seconds the heartbeat is overdue, excluding known suspensions."""
-        return now - self._beat - BEAT - (self._away - self._away_at_beat)
+        return now - self._beat - BEAT - (self._suspended - self._suspended_at_beat)
 
-    def _stood_still(self, now: float) -> float:
+    def _suspended_since_check(self, now: float) -> float:
         """Return how many seconds the process was suspended since the last check."""
-        overdue = now - self._looked - BEAT
+        overdue = now - self._checked_at - BEAT
         is_long = overdue > max(BEAT, self._limit / 2)  # a busy machine also causes short delays
-        return overdue if is_long and process_time() - self._used < overdue / 2 else 0.0
+        return overdue if is_long and process_time() - self._cpu_time < overdue / 2 else 0.0
 
     def _look(self) -> bool:
         """Check the heartbeat, and return whether to keep checking."""
         now = monotonic()
-        paused = self._stood_still(now)
-        self._away += paused  # updated first, because a heartbeat may run between these lines
-        self._looked, self._used = now, process_time()
+        paused = self._suspended_since_check(now)
+        self._suspended += paused  # updated first, because a heartbeat may run between these lines
+        self._checked_at, self._cpu_time = now, process_time()
         if paused >= self._limit:
             self._log.warning(
                 "this process did not run: it was stopped, or its machine was; it goes on", for_seconds=round(paused, 1)
@@ -89,9 +89,9 @@ class Watchdog:
             self._log.critical("the event loop stood still for too long: the node is given up", for_seconds=late)
             self._give_up()
             return False
-        if late < self._limit or beat == self._told:
+        if late < self._limit or beat == self._reported_beat:
             return True
-        self._told = beat
+        self._reported_beat = beat
         frame = sys._current_frames().get(self._watched)
         where = "".join(traceback.format_stack(frame, limit=8)) if frame is not None else "unknown"
         self._log.warning(

@@ -33,9 +33,9 @@ SWEEP = 0.025
 """Seconds between two sweeps."""
 REPORT = 0.1
 """Seconds the owner has to report where an expired call is."""
-LOOKS_A_SECOND = 400_000
+SCANS_PER_SECOND = 400_000
 """Maximum calls scanned per second. With very many pending calls, sweeps run less often."""
-OLDEST = 1000
+SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
 
@@ -47,8 +47,8 @@ class Deadlines:
         node_id: str,
         calls: dict[int, Call],
         ask_where: Callable[[Call], bool],
-        are_slow: Callable[[Collection[Call], Collection[Call], float], None],
-        are_crowded: Callable[[Route, float], RemoteLoad],
+        on_slow_calls: Callable[[Collection[Call], Collection[Call], float], None],
+        on_slow_tell: Callable[[Route, float], RemoteLoad],
         ask_timeout: float,
     ) -> None:
         """Create an idle sweeper.
@@ -57,8 +57,8 @@ class Deadlines:
             node_id: The id of this node.
             calls: The pending calls, by number.
             ask_where: Asks the owner where an expired call is. Returns False if a local call is not found.
-            are_slow: Called with the calls that have used much of their timeout, the expired calls, and the time.
-            are_crowded: Called with a route in which a tell has waited long, and the time.
+            on_slow_calls: Called with the calls that have used much of their timeout, the expired calls, and the time.
+            on_slow_tell: Called with a route in which a tell has waited long, and the time.
             ask_timeout: The default timeout in seconds.
         """
         self.loop: asyncio.AbstractEventLoop
@@ -66,8 +66,8 @@ class Deadlines:
         self._node_id = node_id
         self._calls = calls
         self._ask_where = ask_where
-        self._are_slow = are_slow
-        self._are_crowded = are_crowded
+        self._on_slow_calls = on_slow_calls
+        self._on_slow_tell = on_slow_tell
         self._ask_timeout = ask_timeout
         self._asked: set[int] = set()
         self._tellers: dict[asyncio.Future[None], tuple[float, float, Route, Message]] = {}
@@ -77,7 +77,7 @@ class Deadlines:
         """Schedule a sweep, unless one is scheduled."""
         if not self.are_watched:
             self.are_watched = True
-            self._sweeper = self.loop.call_later(max(SWEEP, len(self._calls) / LOOKS_A_SECOND), self._sweep)
+            self._sweeper = self.loop.call_later(max(SWEEP, len(self._calls) / SCANS_PER_SECOND), self._sweep)
 
     async def accepted(self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float) -> None:
         """Wait until a tell is accepted.
@@ -107,9 +107,9 @@ class Deadlines:
         near = [call for call in self._calls.values() if call.deadline <= soon]
         late = [call for call in near if call.deadline <= now]
         if near:
-            unwatched = (call for call in near if call.route.strain is None)
-            slow = [call for call in islice(unwatched, OLDEST) if self._is_slow(call, now)]
-            self._are_slow(slow, late, now)
+            unwatched = (call for call in near if call.route.ask_load is None)
+            slow = [call for call in islice(unwatched, SLOW_CHECKS_MAX) if self._is_slow(call, now)]
+            self._on_slow_calls(slow, late, now)
         for call in late:
             self._expire(call, now)
         if self._tellers:
@@ -124,17 +124,17 @@ class Deadlines:
             if accepted.done() or left > (1.0 - EARLY) * limit:
                 continue
             if route.link is not None and route.link.is_up:
-                if route.crowd is None:
+                if route.tell_load is None:
                     new.add(route)
-                crowd = self._are_crowded(route, now)
+                tell_load = self._on_slow_tell(route, now)
                 if left <= 0:
-                    crowd.late(now)
+                    tell_load.late(now)
             if left <= 0:
                 accepted.set_exception(not_taken(route, message, self._node_id))
         if new:
             for accepted, (_, _, route, _) in self._tellers.items():
-                if route in new and route.crowd is not None and not accepted.done():
-                    route.crowd.count_teller(accepted)
+                if route in new and route.tell_load is not None and not accepted.done():
+                    route.tell_load.count_teller(accepted)
 
     def _is_slow(self, call: Call, now: float) -> bool:
         """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""
@@ -193,11 +193,11 @@ def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
 
 
-def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float, node_id: str) -> MailboxFull:
+def not_in_time(route: Route, message: Message, load: RemoteLoad, left: float, node_id: str) -> MailboxFull:
     """Return the error for an ask that is refused because too many calls are ahead of it."""
     return MailboxFull(
-        f"{route.name} has more to do than it can: {message.name} was not sent, for {strain.ahead} calls of this node "
-        f"are ahead of it, which take about {strain.wait:.2g} s, and its limit is over in {max(left, 0.0):.2g} s; send "
+        f"{route.name} has more to do than it can: {message.name} was not sent, for {load.ahead} calls of this node "
+        f"are ahead of it, which take about {load.wait:.2g} s, and its limit is over in {max(left, 0.0):.2g} s; send "
         f"less, give it more time, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,
@@ -207,11 +207,11 @@ def not_in_time(route: Route, message: Message, strain: RemoteLoad, left: float,
     )
 
 
-def no_room_in_time(route: Route, message: Message, crowd: RemoteLoad, limit: float, node_id: str) -> MailboxFull:
+def no_room_in_time(route: Route, message: Message, load: RemoteLoad, limit: float, node_id: str) -> MailboxFull:
     """Return the error for a tell that is refused because too many already wait for mailbox space."""
     return MailboxFull(
-        f"{route.name} has a full mailbox: {message.name} was not sent, for {crowd.ahead} messages of this node wait "
-        f"for room there, which takes about {crowd.wait:.2g} s, and its limit is {limit:.2g} s; send less, give it "
+        f"{route.name} has a full mailbox: {message.name} was not sent, for {load.ahead} messages of this node wait "
+        f"for room there, which takes about {load.wait:.2g} s, and its limit is {limit:.2g} s; send less, give it "
         f"more time, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,

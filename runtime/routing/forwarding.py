@@ -1,4 +1,4 @@
-"""`Onward`: a message that this node forwards to the actor's new owner.
+"""`ForwardedParcel`: a message that this node forwards to the actor's new owner.
 
 The message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. A
 message that cannot be forwarded fails alone: later messages follow, and the actor's handover is not blocked.
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ..links.link import Link
 
 
-class Onward(Parcel):
+class ForwardedParcel(Parcel):
     """A parcel to forward, whose `frame` and `buffers` are created on first access."""
 
     __slots__ = ("_host", "_link", "envelope", "hops", "key", "kind", "once")
@@ -45,7 +45,8 @@ class Onward(Parcel):
             once: The idempotency key, if any.
         """
         # `Parcel.__init__` is skipped, because it would set `frame`.
-        self.message = PASSING if isinstance(envelope[3], SealedReplies) else envelope[0]
+        message, _, _, sink, *_ = envelope
+        self.message = PASSING if isinstance(sink, SealedReplies) else message
         self.number = 0
         self.taken = None
         self.is_sent = self.is_again = self.is_nested = False
@@ -88,7 +89,7 @@ class Onward(Parcel):
 
     def fail(self, error: Exception) -> None:
         """Send `error` to the caller, or record a dead letter for a tell."""
-        message, sink, number = self.envelope[0], self.envelope[3], self.envelope[4]
+        message, _, _, sink, number, *_ = self.envelope
         if sink is not None:
             sink.fail(number, error)
         else:

@@ -25,7 +25,7 @@ from ..activation.streams import StreamDeadline
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
-from .forwarding import Onward
+from .forwarding import ForwardedParcel
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -62,6 +62,8 @@ class Incoming:
         self.node_id = node_id
         self.host = host
         self.router = router
+        self._kinds = host.kinds
+        self._routes = router.routes
         self.peers: Peers
         self.verbs: dict[str, Verb] = {}
         self.seals: Seals
@@ -90,9 +92,9 @@ class Incoming:
         else:
             _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
         if type(args) is not list or type(kwargs) is not dict or not all(type(name) is str for name in kwargs):
-            raise CodecError("a message whose arguments are none")
+            raise CodecError("a message with malformed arguments")
         if not all(len(entry) == len(CHAIN_ENTRY) and isinstance(entry[0], str) for entry in chain):
-            raise CodecError("a message of a chain that is none")
+            raise CodecError("a message with a malformed call chain")
         self._check(number, ttl, trace, origin, hops, once)
         if key not in kind.cells and not is_spawned(key):
             check_key(key)
@@ -122,11 +124,11 @@ class Incoming:
             and type(hops) is int
             and all(one is None or (type(one) is str and len(one) <= TEXT_MAX) for one in (trace, origin, once))
         ):
-            raise CodecError("a message whose number, limit or names are none")
+            raise CodecError("a message with an invalid number, timeout, trace, origin, hop count or idempotency key")
         is_stranger = origin not in (None, self.node_id) and origin not in self.peers.links
-        if is_stranger and len(self.peers.links) > len(self.host.kinds.members) + STRANGERS_MAX:
+        if is_stranger and len(self.peers.links) > len(self._kinds.members) + STRANGERS_MAX:
             # A few unknown origins may be members of a newer view. This many must be forged.
-            raise CodecError(f"a message of node {origin!r:.100}, which is none of the members")
+            raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
     def _sink(self, link: Link | None, origin: str | None, number: int) -> ErrorSink:
         """Return the sink for a request's reply. `origin` is the caller's node if the request was forwarded."""
@@ -151,11 +153,11 @@ class Incoming:
         """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         _, number, class_name, method, key, ttl, version, (sealed, packed, is_told, trace, origin, hops, once) = frame
         if not (type(class_name) is type(method) is str and type(sealed) is type(packed) is bytes):
-            raise CodecError("a client's call whose parts are none")
+            raise CodecError("a client's call with malformed fields")
         self._check(number, ttl, trace, origin, hops, once)
         if not is_spawned(key):
             check_key(key)
-        kind = self.host.kinds.named(class_name)
+        kind = self._kinds.named(class_name)
         message = kind.message(method) or named_message(class_name, method)
         sink = SealedReplies(self._sink(link, origin, number), packed, is_told, self.seals)
         if once is not None:
@@ -169,7 +171,7 @@ class Incoming:
         chain = () if link is None else link.weigh(())
         self._place(link, kind, key, (message, sealed, None, sink, number, deadline, chain, trace), version, hops, once)
 
-    def _opened(self, envelope: Envelope, key: Any) -> Envelope:
+    def _unseal(self, envelope: Envelope, key: Any) -> Envelope:
         """Check a client's call, and return it with its arguments decoded.
 
         Raises:
@@ -192,7 +194,7 @@ class Incoming:
     ) -> None:
         """Deliver or forward a message, first locating a spawned actor that is not on this node."""
         if is_spawned(key) and key not in kind.cells:
-            self.router.routes.locator.seek(link, kind, key, envelope, hops, once)
+            self._routes.locator.seek(link, kind, key, envelope, hops, once)
             return
         self.place(link, kind, key, envelope, hops, once, version)
 
@@ -210,9 +212,9 @@ class Incoming:
         message = envelope[0]
         cell = kind.cells.get(key)
         try:
-            kinds = self.host.kinds
+            kinds = self._kinds
             if cell is None and not is_spawned(key) and kinds.owner_or_none(kind, key) != self.node_id:
-                is_early = version > self.router.routes.view_number or (version >= 0 and kinds.is_coming(kind))
+                is_early = version > self._routes.view_number or (version >= 0 and kinds.is_coming(kind))
                 if is_early and hops < wire.MAX_HOPS:
                     burden(envelope)
 
@@ -230,12 +232,12 @@ class Incoming:
                 if link is not None:
                     link.grant(message, key, 1)
                 self.forwarded += 1
-                self.router.routes.forward(kind, key, envelope, hops, once)
+                self._routes.forward(kind, key, envelope, hops, once)
                 return
             if message.function is None:
                 raise self._unknown(kind, key, message)
             if type(envelope[1]) is bytes:
-                envelope = self._opened(envelope, key)
+                envelope = self._unseal(envelope, key)
             if cell is None:
                 cell = self.host.activate(kind, key)
             admitted = self.host.admit(cell, envelope, once)
@@ -244,7 +246,7 @@ class Incoming:
             return
         except (LookupError, TypeError, ValueError) as error:
             # Keep the connection: the peer may only have forwarded this from a client or a limited node.
-            self.refuse(link, key, envelope, CodecError(f"{message.name}: it came as what is no message: {error!r}"))
+            self.refuse(link, key, envelope, CodecError(f"{message.name}: the message is malformed: {error!r}"))
             return
         if admitted is None:
             if link is not None:
@@ -268,11 +270,11 @@ class Incoming:
 
     def refuse(self, link: Link | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
         """Send `error` to the caller, or report a tell as a dead letter."""
-        message, sink = envelope[0], envelope[3]
+        message, _, _, sink, number, *_ = envelope
         if link is not None:
             link.grant(message, key, 1)
         if sink is not None:
-            sink.fail(envelope[4], error)
+            sink.fail(number, error)
         elif link is not None:
             link.send(message, link.pack([wire.LOST, message.number, key, str(error)]))
         else:
@@ -297,33 +299,15 @@ class Incoming:
 
     def place_again(self, parcel: Parcel) -> None:
         """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
-        if isinstance(parcel, Onward):
-            self._place(None, parcel.kind, parcel.key, parcel.envelope, 0, parcel.hops, parcel.once)
-            return
-        frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
-        self.message(None, self.host.kinds.named(parcel.message.class_name), parcel.message, frame)
+        assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
+        self._place(None, parcel.kind, parcel.key, parcel.envelope, 0, parcel.hops, parcel.once)
 
     def undeliverable(self, parcel: Parcel, reason: str) -> None:
         """Fail a message that cannot be forwarded."""
-        if isinstance(parcel, Onward):
-            name, method = display(parcel.kind.name, parcel.key), parcel.envelope[0].name
-            parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=method))
-            return
-        frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
-        if frame[0] == wire.FOR_CLIENT:
-            name = display(frame[2], frame[4])
-            error = Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=frame[3])
-            self._sink(None, frame[7][4], frame[1]).refuse(frame[1], self.seals.error(error))
-            return
-        key = frame[3] if frame[0] == wire.REQUEST_X else frame[2]
-        if frame[0] == wire.REQUEST_X:
-            origin = frame[6][4]
-            name = display(parcel.message.class_name, key)
-            error = Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=parcel.message.name)
-            sink = self.router.sink if origin in (None, self.node_id) else self.peers.link(origin)
-            sink.fail(frame[1], error)
-        else:
-            self.host.dead.add(display(parcel.message.class_name, key), parcel.message.name, reason)
+        assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
+        message, *_ = parcel.envelope
+        name = display(parcel.kind.name, parcel.key)
+        parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=message.name))
 
     def blamed(self, call: Call, error: BaseException) -> BaseException:
         """Add the call's actor and method to an error that lacks them, and return the error."""

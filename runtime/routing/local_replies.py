@@ -74,7 +74,7 @@ class LocalSink:
     def _end(self, number: int, _: None) -> None:
         self.end(number)
 
-    def _hold(self, say: Callable[[int, Any], None], number: int, value: Any) -> None:
+    def _hold(self, deliver: Callable[[int, Any], None], number: int, value: Any) -> None:
         """Hold a copy of a reply until the lease is regained."""
         try:
             if type(value) not in SCALARS:
@@ -82,15 +82,15 @@ class LocalSink:
         except CodecError as error:
             self.fail(number, unencodable(None, None, self.peer, error))
             return
-        self._held.append((say, number, value))
+        self._held.append((deliver, number, value))
         if not self._router.lease_watch.hold(self):
             self.give_up()
 
     def go_on(self) -> None:
         """Deliver the held replies after the lease is regained."""
         held, self._held = self._held, []
-        for say, number, value in held:
-            say(number, value)
+        for deliver, number, value in held:
+            deliver(number, value)
 
     def give_up(self) -> None:
         """Fail the callers of the held replies after the lease is lost."""

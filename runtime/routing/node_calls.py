@@ -39,6 +39,7 @@ class NodeCalls:
         self._node_id = node_id
         self._router = router
         self._host = host
+        self._kinds = host.kinds
         self.timeout = timeout
         """The timeout in seconds for one call, and for an operation made of several calls."""
         self._posts: set[asyncio.Task[None]] = set()
@@ -54,7 +55,7 @@ class NodeCalls:
             raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._node_id)
         if node == self._node_id:
             return await self.verbs[verb](*args)
-        if node not in self._host.kinds.members:
+        if node not in self._kinds.members:
             raise Unreachable(f"node {node} is no member of the cluster", certainty=NOT_SENT, node=node)
         router = self._router
         number = router.number = router.number + 1
@@ -71,7 +72,7 @@ class NodeCalls:
         call.parcel = parcel = Parcel(_MESSAGE, number, frame, buffers, None)
         route.credit = wire.WINDOW if link.is_up else 0  # these calls are few and small: no flow control
         router.routes.send(route, parcel)
-        router.limits.watch()
+        router.deadlines.watch()
         try:
             return await call
         finally:
@@ -83,7 +84,7 @@ class NodeCalls:
         for call in router.calls.values():
             if call.message is _MESSAGE and call.link is not None and call.link.peer == node:
                 call.deadline = 0.0
-        router.limits.watch()
+        router.deadlines.watch()
 
     def post(self, node: str, verb: str, *args: Any) -> None:
         """Run a verb on a node without waiting for the result. A failure is logged."""

@@ -46,7 +46,7 @@ from ..transport.frames import PIECE_BYTES, TELL  # module globals are faster to
 from .deadlines import Deadlines, no_time
 from .local_replies import LocalSink
 from .routes import Routes
-from .streams import Inflow
+from .streams import StreamReader
 
 if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 _FOREVER = math.inf
 
-ALMOST = FLUSH_AT - 1
+LAST_BEFORE_FLUSH = FLUSH_AT - 1
 """The batch size at which one more frame triggers a write."""
 
 
@@ -94,9 +94,9 @@ class Router:
         self.in_flight = InFlight(in_flight_bytes)
         self.link_in_flight_bytes = link_in_flight_bytes
         self.sink = self.routes.sink = LocalSink(self, node_id)
-        self.holding: dict[object, weakref.WeakSet[Inflow]] = {}
+        self.holding: dict[object, weakref.WeakSet[StreamReader]] = {}
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
-        self.limits = Deadlines(
+        self.deadlines = Deadlines(
             node_id, self.calls, self._ask_where, self.routes.slow, self.routes.crowded, ask_timeout
         )
 
@@ -172,8 +172,8 @@ class Router:
             else:
                 call.parcel = parcel = Parcel(message, number, frame, None, None)
                 self.routes.send(route, parcel)
-        if not self.limits.are_watched:
-            self.limits.watch()
+        if not self.deadlines.are_watched:
+            self.deadlines.watch()
         return call
 
     def _failed(self, error: BaseException) -> Call:
@@ -197,7 +197,7 @@ class Router:
         call.route = route
         call.message = message
         call.link = call.parcel = None
-        self.limits.watch()
+        self.deadlines.watch()
         return call
 
     def _begin_nested(self, route: Route, envelope: Envelope, now: float) -> Call | tuple[Any] | None:
@@ -238,7 +238,7 @@ class Router:
         message: Message,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        stream: Inflow | None,
+        stream: StreamReader | None,
     ) -> Call | tuple[Any]:
         """Send an ask or open a stream: the general path behind `ask`."""
         options = ref._options
@@ -305,8 +305,8 @@ class Router:
             parcel.limit = limit
             self.calls[number] = call
             self.routes.send(route, parcel)
-        if not self.limits.are_watched:
-            self.limits.watch()
+        if not self.deadlines.are_watched:
+            self.deadlines.watch()
         return call
 
     def tell(
@@ -331,7 +331,7 @@ class Router:
                 queue.append(envelope)  # `Mailbox.accept_local` for a busy actor, written out
                 return None
             accepted = cell.accept_local(envelope)
-            return None if accepted is None else self.limits.accepted(accepted, route, message, self.ask_timeout)
+            return None if accepted is None else self.deadlines.accepted(accepted, route, message, self.ask_timeout)
         if len(args) == 1:  # the most common case: avoids a loop and a list resize
             [arg] = args
             if type(arg) not in PLAIN:
@@ -350,7 +350,7 @@ class Router:
         if route.credit > 0 and not route.held and len(frame) < PIECE_BYTES:
             route.credit -= 1
             out = link._out
-            if link._gathers and len(out) < ALMOST and message.number in link._defined:
+            if link._gathers and len(out) < LAST_BEFORE_FLUSH and message.number in link._defined:
                 out.append(frame)  # `Outbound.send` for an open batch, written out
             else:
                 link.send(message, frame)
@@ -399,7 +399,7 @@ class Router:
             if cell is None and (cell := self._activated(route, message)) is None:
                 return None
             accepted = cell.accept_local((message, args, kwargs or None, None, 0, deadline, (), trace))
-            return None if accepted is None else self.limits.accepted(accepted, route, message, limit)
+            return None if accepted is None else self.deadlines.accepted(accepted, route, message, limit)
         ttl = None if own is None else _ttl(own)
         head = [wire.TELL_X, message.number, route.key, self.routes.view_number, [list(args), kwargs, ttl, trace, 0]]
         parcel = self._parcel(route, message, 0, head, args, kwargs)
@@ -433,11 +433,11 @@ class Router:
         """Send or queue a packed tell. Return an awaitable if the sender has to wait for credit."""
         taken = parcel.taken
         assert taken is not None
-        if route.crowd is not None:
+        if route.tell_load is not None:
             self.routes.admit_teller(route, parcel, limit)
         self.routes.send(route, parcel)
         if not taken.done():
-            return self.limits.accepted(taken, route, parcel.message, limit)
+            return self.deadlines.accepted(taken, route, parcel.message, limit)
         taken.result()  # raises if the tell was refused
         return None
 
@@ -465,12 +465,12 @@ class Router:
         error = self.host.codec.explain_arguments(args, kwargs)
         return CodecError(f"{route.name}.{message.name} was not called: {error}", error.path)
 
-    def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Inflow:
+    def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> StreamReader:
         """Return the iterator of a streamed reply; see `Caller.stream`."""
-        return Inflow(self, ref, message, args, kwargs)
+        return StreamReader(self, ref, message, args, kwargs)
 
     def open_stream(
-        self, stream: Inflow, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, stream: StreamReader, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> int:
         """Send a stream request and return its call number."""
         call = self._ask(ref, self.aim(ref, message), message, args, kwargs, stream)
@@ -481,7 +481,7 @@ class Router:
             self.holding.setdefault(holder, weakref.WeakSet()).add(stream)
         return call.number
 
-    def stream_closed(self, stream: Inflow) -> None:
+    def stream_closed(self, stream: StreamReader) -> None:
         """Remove a closed stream from its holder's open streams."""
         holder, stream.holder = stream.holder, None
         held = self.holding.get(holder)
@@ -628,6 +628,8 @@ class Router:
         codec = self.host.codec
         return error_from_wire(error_to_wire(error, self.node_id, codec), codec)
 
+    # ---- tracing, watches, counters and shutdown ------------------------------------------------
+
     def trace_of(self, turn: Turn) -> str:
         """Return the trace id of a turn's call chain, for logs."""
         cell, number, envelope = turn
@@ -651,7 +653,7 @@ class Router:
     def stop(self, why: str) -> None:
         """Refuse new calls and fail the pending ones."""
         self.stopped = why
-        self.limits.stop()
+        self.deadlines.stop()
         self.in_flight.stop()
         self.routes.stop(why)
         for call in self.calls.values():

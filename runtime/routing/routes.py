@@ -26,7 +26,7 @@ from ..links.calls import Call, Parcel
 from ..links.route import NOTHING, Route
 from ..transport import frames as wire
 from .deadlines import no_room_in_time, not_in_time
-from .forwarding import Onward
+from .forwarding import ForwardedParcel
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 IDLE = 30.0
 """Seconds after which an unused route is dropped."""
 
-ADRIFT = 1.0
+REROUTE_TIMEOUT = 1.0
 """Seconds a forwarding node gets to notice that the target node is gone and to reroute the call."""
 
 
@@ -95,7 +95,7 @@ class Routes:
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
         self.has_registry = False
         """Whether spawned actors can be looked up. False on a client, whose gateway does the lookup."""
-        self._tidier: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self.refused = 0
         """The number of messages refused because their actor was too overloaded to meet the deadline."""
 
@@ -117,16 +117,16 @@ class Routes:
             route = self._routes[type_name, key, node] = Route(self.host.kinds.named(type_name), key, node)
             if node is not None:
                 self._spawned.setdefault((type_name, key), []).append(route)
-            if self._tidier is None:
-                self._tidier = self.loop.call_later(IDLE, self._tidy)
-        self._aim(route)
+            if self._idle_timer is None:
+                self._idle_timer = self.loop.call_later(IDLE, self._drop_idle)
+        self._resolve(route)
         return route
 
-    def _aim(self, route: Route) -> None:
+    def _resolve(self, route: Route) -> None:
         """Resolve a stale route to the actor's current owner."""
         if route.version == self.version:
             return
-        owner = self._end_of(route)
+        owner = self._target_node(route)
         if owner is None:
             link: Link | None = self.locator.nowhere
             if route.node is not None:
@@ -139,7 +139,7 @@ class Routes:
                 route.link.routes.pop(route, None)
             route.link = link
             route.held = 0
-            route.strain = route.crowd = None
+            route.ask_load = route.tell_load = None
             if link is not None:
                 link.routes[route] = None
                 self._credit(route, wire.WINDOW if link.is_up else 0)
@@ -149,7 +149,7 @@ class Routes:
         if route.waiting:
             self._flush(route)
 
-    def _end_of(self, route: Route) -> str | None:
+    def _target_node(self, route: Route) -> str | None:
         """Return the id of a route's target node, or None if it is not known yet.
 
         A spawned actor may need a lookup. An actor of a newly imported class has to wait for the next view.
@@ -169,7 +169,7 @@ class Routes:
         for route in self._spawned.get((type_name, key), ()):
             route.version = -1
             if route.waiting:
-                self._reaim(route)
+                self._resolve_or_fail(route)
 
     def lost(self, type_name: str, key: Any) -> list[Route]:
         """Return the unresolved routes to a spawned actor."""
@@ -192,11 +192,11 @@ class Routes:
         self.view_number = number
         for route in list(self._routes.values()):
             if route.waiting:
-                self._reaim(route)
+                self._resolve_or_fail(route)
 
-    def _reaim(self, route: Route) -> None:
+    def _resolve_or_fail(self, route: Route) -> None:
         try:
-            self._aim(route)
+            self._resolve(route)
         except CallError as error:
             waiting, route.waiting = route.waiting, NOTHING
             for parcel in waiting:
@@ -242,26 +242,26 @@ class Routes:
                 route.link.routes.pop(route, None)
             del self._routes[name]
             if route.node is not None:
-                routes = self._spawned[name[0], name[1]]
+                routes = self._spawned[route.kind.name, route.key]
                 routes.remove(route)
                 if not routes:
-                    del self._spawned[name[0], name[1]]
+                    del self._spawned[route.kind.name, route.key]
         return True
 
-    def _tidy(self) -> None:
+    def _drop_idle(self) -> None:
         """Forget routes that are not in use."""
         now = monotonic()
         in_use = {call.route for call in self._calls.values()}
         for route in list(self._routes.values()):
             if now - route.used >= IDLE and route not in in_use:
                 self.forget(route)
-        self._tidier = self.loop.call_later(IDLE, self._tidy) if self._routes else None
+        self._idle_timer = self.loop.call_later(IDLE, self._drop_idle) if self._routes else None
 
     # ---- sending -----------------------------------------------------------------------------
 
     def send(self, route: Route, parcel: Parcel) -> None:
         """Send or queue a message. An ask to an overloaded actor may be refused instead."""
-        if route.strain is not None and not self._admits(route, route.strain, parcel):
+        if route.ask_load is not None and not self._admits(route, route.ask_load, parcel):
             return
         route.wait(parcel)
         self._flush(route, parcel)
@@ -296,24 +296,24 @@ class Routes:
         """Send queued messages until the credit runs out or a large message blocks the route."""
         waiting = route.waiting
         calls = self._calls
-        strain = route.strain
+        ask_load = route.ask_load
         refused = 0
         while waiting and (link is None or (route.credit > 0 and not route.held)):
             parcel = waiting.popleft()
             call = calls.get(parcel.number)
             if (
-                strain is not None  # the call may have used up its time in the queue since admission
+                ask_load is not None  # the call may have used up its time in the queue since admission
                 and call is not None
                 and not parcel.is_again
                 and _is_counted(call)
-                and not self._in_time(route, strain, parcel, call, len(waiting) + refused + 1)
+                and not self._in_time(route, ask_load, parcel, call, len(waiting) + refused + 1)
             ):
                 refused += 1
                 continue
             if link is None or call is None or parcel.is_large:
-                route.credit -= self._leave(route, parcel)
+                route.credit -= self._send_one(route, parcel)
                 continue
-            parcel.is_sent = True  # `_leave` for a small ask, written out
+            parcel.is_sent = True  # `_send_one` for a small ask, written out
             call.link = link
             call.parcel = parcel
             route.credit -= 1
@@ -326,7 +326,7 @@ class Routes:
             if route.kept <= 0 or route.held:
                 return
             route.waiting.remove(parcel)
-            route.kept -= self._leave(route, parcel)
+            route.kept -= self._send_one(route, parcel)
 
     def _lend(self, route: Route, link: Link) -> None:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
@@ -334,19 +334,19 @@ class Routes:
         while waiting and route.kept > 0 and not route.held:
             parcel = waiting[0]
             size = parcel.size
-            if self._is_awaited(parcel) and (parcel.is_large or not link.loans.admits(route, size)):
+            if self._is_awaited(parcel) and (parcel.is_large or not link.trickle.admits(route, size)):
                 return
             del waiting[0]
-            if self._leave(route, parcel):
+            if self._send_one(route, parcel):
                 route.kept -= 1
-                link.loans.lend(route, size)
+                link.trickle.lend(route, size)
 
     def _is_awaited(self, parcel: Parcel) -> bool:
         """Return whether a queued message's sender is still waiting."""
         is_taken = parcel.taken is not None and parcel.taken.done()
         return not is_taken and (parcel.number == 0 or parcel.number in self._calls)
 
-    def _leave(self, route: Route, parcel: Parcel) -> int:
+    def _send_one(self, route: Route, parcel: Parcel) -> int:
         """Send a dequeued message. Return the credit used: 1 if it went to a peer, otherwise 0."""
         link = route.link
         taken = parcel.taken
@@ -376,8 +376,8 @@ class Routes:
 
     def _credit(self, route: Route, credit: int) -> None:
         """Set a route's credit, hiding it from the fast path under backpressure or overload."""
-        is_aside = route.strain is not None or (route.link is not None and route.link.is_held)
-        route.credit, route.kept = (0, credit) if is_aside else (credit, 0)
+        is_hidden = route.ask_load is not None or (route.link is not None and route.link.is_held)
+        route.credit, route.kept = (0, credit) if is_hidden else (credit, 0)
 
     def hold(self, link: Link) -> None:
         """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full.
@@ -406,23 +406,23 @@ class Routes:
         new: set[Route] = set()
         for call in (*slow, *late):
             route = call.route
-            if route.strain is None and route.link is not None and _is_counted(call):
-                route.strain = RemoteLoad(now)
+            if route.ask_load is None and route.link is not None and _is_counted(call):
+                route.ask_load = RemoteLoad(now)
                 self._credit(route, route.credit + route.kept)  # forces new messages through `send`
                 new.add(route)
         for call in late:
-            if call.route.strain is not None and _is_counted(call):
-                call.route.strain.late(now)
+            if call.route.ask_load is not None and _is_counted(call):
+                call.route.ask_load.late(now)
         if new:
             for call in self._calls.values():
-                if call.route in new and call.route.strain is not None and _is_counted(call):
-                    call.route.strain.count(call)
+                if call.route in new and call.route.ask_load is not None and _is_counted(call):
+                    call.route.ask_load.count(call)
 
     def crowded(self, route: Route, now: float) -> RemoteLoad:
         """Return a route's load estimate for tells, creating it if necessary."""
-        if route.crowd is None:
-            route.crowd = RemoteLoad(now)
-        return route.crowd
+        if route.tell_load is None:
+            route.tell_load = RemoteLoad(now)
+        return route.tell_load
 
     def admit_teller(self, route: Route, parcel: Parcel, limit: float) -> None:
         """Admit and count a tell that has to wait for mailbox space.
@@ -430,43 +430,43 @@ class Routes:
         Raises:
             MailboxFull: If space is not expected within `limit` seconds.
         """
-        crowd, now = route.crowd, monotonic()
-        assert crowd is not None, "who is not crowded admits all"
-        assert parcel.taken is not None, "somebody waits for it"
-        if crowd.is_over(now):
-            route.crowd = None
-        elif not crowd.admits(limit, now):
+        tell_load, now = route.tell_load, monotonic()
+        assert tell_load is not None, "only called for a route with a load estimate"
+        assert parcel.taken is not None, "a tell has a future"
+        if tell_load.is_over(now):
+            route.tell_load = None
+        elif not tell_load.admits(limit, now):
             self.refused += 1
-            raise no_room_in_time(route, parcel.message, crowd, limit, self._node_id)
+            raise no_room_in_time(route, parcel.message, tell_load, limit, self._node_id)
         else:
-            crowd.count_teller(parcel.taken)
+            tell_load.count_teller(parcel.taken)
 
-    def _admits(self, route: Route, strain: RemoteLoad, parcel: Parcel) -> bool:
+    def _admits(self, route: Route, ask_load: RemoteLoad, parcel: Parcel) -> bool:
         """Return whether to send a message to an overloaded actor. If not, fail the message."""
         call = self._calls.get(parcel.number)
         now = monotonic()
-        if strain.is_over(now):
-            route.strain = None
+        if ask_load.is_over(now):
+            route.ask_load = None
             self._credit(route, route.credit + route.kept)
             return True
         if call is None or not _is_counted(call):
             return True
-        if not self._in_time(route, strain, parcel, call, 0):
+        if not self._in_time(route, ask_load, parcel, call, 0):
             return False
-        strain.count(call)
+        ask_load.count(call)
         return True
 
-    def _in_time(self, route: Route, strain: RemoteLoad, parcel: Parcel, call: Call, behind: int) -> bool:
+    def _in_time(self, route: Route, ask_load: RemoteLoad, parcel: Parcel, call: Call, behind: int) -> bool:
         """Return whether a call can meet its deadline, and fail it if not.
 
         `behind` counted calls are not ahead of it.
         """
         now = monotonic()
         left = call.deadline - now
-        if strain.admits(left, now, behind):
+        if ask_load.admits(left, now, behind):
             return True
         self.refused += 1
-        self._refuse(parcel, not_in_time(route, call.message, strain, left, self._node_id))
+        self._refuse(parcel, not_in_time(route, call.message, ask_load, left, self._node_id))
         return False
 
     def bulk_sent(self, route: Route, link: Link) -> None:
@@ -484,7 +484,7 @@ class Routes:
             route = self._routes.get((kind_name, key, node))
         if route is not None and route.link is link:
             if link.is_held:
-                link.loans.repay(route, count)
+                link.trickle.repay(route, count)
             self._credit(route, min(route.credit + route.kept + count, wire.WINDOW))
             if route.waiting:
                 self._flush(route)
@@ -507,7 +507,7 @@ class Routes:
             if call.link is not link or call.is_waiting:
                 continue
             if call.parcel is not None and self._may_run_again(call):
-                self._again(call)
+                self._resend(call)
                 continue
             self._lose(number, call, link.peer, why)
         if any(route.waiting for route in link.routes):
@@ -531,23 +531,23 @@ class Routes:
         """Resend or fail the calls that were forwarded to a removed member that was not connected."""
         for number, call in list(self._calls.items()):
             if call.link is link and not call.is_waiting:
-                self._adrift(number, call, link.peer)
+                self._target_gone(number, call, link.peer)
 
-    def _adrift(self, number: int, call: Call, node: str) -> None:
+    def _target_gone(self, number: int, call: Call, node: str) -> None:
         """Resend a call that was forwarded to a removed node if that is safe.
 
-        Otherwise fail it after `ADRIFT` seconds, unless the forwarding node has rerouted it.
+        Otherwise fail it after `REROUTE_TIMEOUT` seconds, unless the forwarding node has rerouted it.
         """
         if call.parcel is not None and self._may_run_again(call):
-            self._again(call)
+            self._resend(call)
             return
         link = call.link
 
         def lose() -> None:
             if self._calls.get(number) is call and call.link is link:
-                self._lose(number, call, node, "the node is gone, to which another one had sent it on")
+                self._lose(number, call, node, "the call was forwarded to that node, which is no longer a member")
 
-        self.loop.call_later(ADRIFT, lose)
+        self.loop.call_later(REROUTE_TIMEOUT, lose)
 
     def _may_run_again(self, call: Call) -> bool:
         """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
@@ -559,9 +559,13 @@ class Routes:
         if not message.is_transaction or not isinstance(sent, Parcel):
             return False
         frame = self.host.codec.unpack_parts(sent.frame, sent.buffers or ())
-        return frame[0] == wire.REQUEST_X and frame[6][6] is not None
+        code, *_, meta = frame
+        if code != wire.REQUEST_X:
+            return False
+        *_, idempotency_key = meta
+        return idempotency_key is not None
 
-    def _again(self, call: Call) -> None:
+    def _resend(self, call: Call) -> None:
         """Resend a call, to the same owner once it reconnects or to the next owner."""
         sent = call.parcel
         frame, buffers = (sent.frame, sent.buffers) if isinstance(sent, Parcel) else (sent, None)
@@ -569,7 +573,7 @@ class Routes:
         call.parcel = parcel = Parcel(call.message, call.number, frame, buffers, None)
         parcel.is_again = True
         call.route.wait(parcel)
-        self._reaim(call.route)
+        self._resolve_or_fail(call.route)
         self._flush(call.route)  # resolving flushes only a stale route
 
     # ---- forwarding ----------------------------------------------------------------------------
@@ -580,7 +584,7 @@ class Routes:
         """Forward a queued or received message to the actor's owner. `to` is the node of a spawned actor.
 
         The owner replies directly to the caller, whose node is sent a MOVED frame. If the message cannot be encoded for
-        the owner, the caller gets an error; see `Onward`.
+        the owner, the caller gets an error; see `ForwardedParcel`.
 
         Raises:
             Unreachable: If the actor has no owner, or the message has been forwarded too often.
@@ -603,7 +607,7 @@ class Routes:
                 place="in a route that was changing",
             )
         link = self.peers.link(owner)
-        parcel = Onward(self.host, link, kind, key, envelope, hops + 1, once)
+        parcel = ForwardedParcel(self.host, link, kind, key, envelope, hops + 1, once)
         if link.is_up and not parcel.pack():
             return
         if sink is not None:
@@ -624,7 +628,7 @@ class Routes:
         """Record that a peer forwarded a pending call to `node` under view number `view`."""
         call = self._calls.get(number)
         if call is not None and node not in self.host.kinds.members and view < self.view_number:
-            self._adrift(number, call, node)
+            self._target_gone(number, call, node)
         elif call is not None and node in self.host.kinds.members:
             call.link = None if node == self._node_id else self.peers.link(node)
             if call.route.node is not None and self.has_registry:
@@ -636,8 +640,8 @@ class Routes:
     def stop(self, why: str) -> None:
         """Fail all queued messages with `NodeStopped`."""
         self.version += 1
-        if self._tidier is not None:
-            self._tidier.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         for route in self._routes.values():
             waiting, route.waiting = route.waiting, NOTHING
             for parcel in waiting:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .router import Router
 
 
-class Inflow(AsyncIterator[Any]):
+class StreamReader(AsyncIterator[Any]):
     """The async iterator returned by calling a streaming handler, such as ``ref.count_to(3)``.
 
     The request is sent on the first iteration. The stream closes on `aclose()`, on garbage collection, and when the
@@ -41,7 +41,7 @@ class Inflow(AsyncIterator[Any]):
         self.holder: object = None
         """The task or turn that occupies the actor through this stream, if any."""
 
-    def __aiter__(self) -> Inflow:
+    def __aiter__(self) -> StreamReader:
         """Return itself."""
         return self
 
@@ -68,7 +68,8 @@ class Inflow(AsyncIterator[Any]):
                     await self._wake
             except TimeoutError:
                 await self.aclose()
-                raise self._router.silent_stream(self._call[0], self._call[1], self.limit) from None
+                ref, message, *_ = self._call
+                raise self._router.silent_stream(ref, message, self.limit) from None
             except asyncio.CancelledError:
                 await self.aclose()
                 raise
@@ -113,22 +114,22 @@ class Inflow(AsyncIterator[Any]):
             self._router.abandon_later(self._number, self.holder)
             return
         self._items.append(item)
-        self._rouse()
+        self._wake_reader()
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the consumer after the buffered items."""
         self._error = error
-        self._rouse()
+        self._wake_reader()
 
     def end(self) -> None:
         """End the stream after the buffered items."""
         self._finish()
-        self._rouse()
+        self._wake_reader()
 
     def _finish(self) -> None:
         self._ended = True
         self._router.stream_closed(self)
 
-    def _rouse(self) -> None:
+    def _wake_reader(self) -> None:
         if self._wake is not None and not self._wake.done():
             self._wake.set_result(None)

@@ -1,4 +1,4 @@
-"""Answers that are larger than the caller's node takes: the caller is told, and the connection stays."""
+"""A reply larger than the caller's node accepts fails the call and keeps the connection open."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may call: the authorize hook, limited nodes, and clients that are dismissed or go too far."""
+"""Authorization: the hook, limited nodes, and clients that are dismissed or exceed their limits."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_a_hook_that_cannot_be_called_is_refused() -> None:
 
 @asynccontextmanager
 async def limited(out: Outside, folder: Path, *allow: str) -> AsyncIterator[Node]:
-    """Yield a node that joined with a credential that allows so much."""
+    """Yield a node that joined with a credential limited to the given patterns."""
     credential = issue(out.secret, out.cluster, "node", "edge", now=time.time(), ttl=600.0, allow=list(allow))
     file = folder / "edge.credential"
     file.write_text(credential.render())
@@ -177,7 +177,7 @@ async def test_a_limited_node_sends_and_gets_no_pickles(out: Outside, tmp_path: 
 
 
 class _OnlyPickled:
-    """Nothing that the codec knows."""
+    """A type that the codec does not support."""
 
 
 async def test_a_limited_node_answers_no_calls_but_those_made_to_it(out: Outside, tmp_path: Path) -> None:
@@ -286,7 +286,7 @@ async def test_without_tls_there_are_no_clients(tmp_path: Path) -> None:
 
 @pytest.fixture(autouse=True)
 async def closed() -> AsyncIterator[None]:
-    """End the connections that a test has dialled by itself."""
+    """Close the raw connections that a test opened."""
     yield
     while Raw.opened:
         Raw.opened.pop().writer.transport.abort()
@@ -294,7 +294,7 @@ async def closed() -> AsyncIterator[None]:
 
 
 class Raw:
-    """A connection as a client, of which every byte is chosen."""
+    """A raw client connection on which the test controls every byte."""
 
     opened: ClassVar[list[Raw]] = []
 
@@ -315,14 +315,14 @@ class Raw:
         return raw
 
     async def said(self) -> list[Any]:
-        """Return the frames of the next batch; the hello is one, in its way."""
+        """Return the frames of the next batch, treating the hello as a batch."""
         size: int = wire.HEAD.unpack(await self.reader.readexactly(4))[0]
         unpacker = _msgpack.Unpacker()
         unpacker.feed(await self.reader.readexactly(size))
         return list(unpacker)
 
     async def frames(self) -> list[list[Any]]:
-        """Return those of the next batch; none if it is the hello."""
+        """Return the frames of the next batch, or none for the hello."""
         return [frame for frame in await self.said() if isinstance(frame, list)]
 
     def say(self, *frames: Any) -> None:

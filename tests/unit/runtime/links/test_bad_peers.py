@@ -1,4 +1,4 @@
-"""Peers that do not fit or do not speak: refused in words, and nothing else is lost."""
+"""Incompatible and silent peers are refused with a reason, without affecting other traffic."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ GARBAGE = [
     preamble(LINKS) + struct.pack("!I", 1 << 30),
     preamble(LINKS) + framed({"node": "stranger"}),
 ]
-"""From strangers: none of it is TLS."""
+"""The bytes come from an unauthenticated peer and are not TLS."""
 
 CERTIFIED_GARBAGE = [
     b"\xff" * 64,
@@ -57,7 +57,7 @@ CERTIFIED_GARBAGE = [
     framed({}),
     framed({"node": 7}),
 ]
-"""From whoever has the secret, and talks nonsense."""
+"""The invalid bytes come from a peer that holds the secret."""
 
 
 @pytest.mark.parametrize("garbage", GARBAGE, ids=range(len(GARBAGE)))
@@ -163,12 +163,12 @@ NONSENSE = [
     [99, 1, 2, 3],
     [],
 ]
-"""Frames that are whole, and mean nothing."""
+"""The frames are complete but invalid."""
 
 
 @pytest.mark.parametrize("nonsense", NONSENSE, ids=str)
 async def test_frames_without_a_meaning_cost_the_connection_and_no_more(there: Place, nonsense: list[Any]) -> None:
-    """What came before such a frame is handled, what comes after it in the batch is not."""
+    """Frames before the invalid one are handled, and the rest of the batch is not."""
     echo = there.node.ref(Echo, "e")
     link = there.node._parts.peers.link(there.owner.id)  # pyright: ignore[reportPrivateUsage]
     view = there.node._router.routes.view_number  # pyright: ignore[reportPrivateUsage]

@@ -1,4 +1,4 @@
-"""When frames leave: at once, when all is taken in that has arrived, or at the end of the loop's tick."""
+"""When frames are written: at once, after the current read, or at the end of the event loop tick."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def link_from(place: Place) -> Link:
 
 
 def writes_of(link: Link) -> list[int]:
-    """Note how many frames each write has from now on."""
+    """Record the number of frames in each later write."""
     connection = link.connection
     assert connection is not None
     write, seen = connection.write, list[int]()
@@ -66,11 +66,11 @@ def writes_of(link: Link) -> list[int]:
 
 
 def quiet(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Say nothing of what a test has broken."""
+    """Ignore an error that the test caused on purpose."""
 
 
 def hear(link: Link, *frames: list[Any]) -> None:
-    """Let frames arrive, as one batch."""
+    """Deliver frames as one batch."""
     assert link.connection is not None
     data = b"".join(map(link.pack, frames))
     link.connection.data_received(wire.HEAD.pack(len(data)) + data)
@@ -173,7 +173,7 @@ async def test_a_batch_keeps_the_order_of_each_actor(there: Place) -> None:
 
 
 async def test_told_messages_of_a_batch_are_what_they_are(there: Place) -> None:
-    """Those that are like the one before are not looked up again."""
+    """Consecutive messages with the same target skip the lookup."""
     link = link_from(there)
     for key in (1, 2):
         await there.node.ref(Narrow, key).note("made")

@@ -1,4 +1,4 @@
-"""What was issued ends, open connections too; and who renews it in time loses no call."""
+"""Connections close when an issued certificate expires, and a timely renewal loses no call."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from cryptography import x509
 
 from ringcast import Actor, Certificates, Node, NodeConfig, NotAllowed, Seeds, Unreachable
-from ringcast.runtime.links import certificate_renewal as pledges
+from ringcast.runtime.links import certificate_renewal
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.node import node as node_module
 from ringcast.security.authority import Authority, OwnKey
@@ -30,11 +30,11 @@ SECRET = Secret((new_key(1_700_000_000),))
 TTL = 60.0
 
 Issue = Callable[[Path, str, float], None]
-"""Writes what a node is given, into a folder and for a cluster, valid for so many seconds."""
+"""Writes a node's credential, given a directory, a cluster and a lifetime in seconds."""
 
 
 class Company(Authority):
-    """An authority of one's own: it has a name that no key of a secret makes."""
+    """A private certificate authority, whose name cannot be derived from a secret."""
 
     def __init__(self) -> None:
         super().__init__(new_key(1_700_000_001), NODE)
@@ -73,7 +73,7 @@ def unlimited(folder: Path, cluster: str, ttl: float) -> None:
 
 
 def by_the_company(folder: Path, cluster: str, ttl: float) -> None:
-    """Issue a certificate of an authority of one's own; each has another key."""
+    """Issue a certificate with a new key from the private authority."""
     leaf = COMPANY.issue(OwnKey(), cluster, "web-1", now=time.time(), ttl=ttl)
     (folder / "ca").write_bytes(COMPANY.certificate())
     write_private(folder / "both", (leaf.certificate + leaf.key).decode())
@@ -81,7 +81,7 @@ def by_the_company(folder: Path, cluster: str, ttl: float) -> None:
 
 @asynccontextmanager
 async def guest_of(folder: Path, issued: Issue) -> AsyncIterator[Place]:
-    """Start a member, and a node that was given something which ends; all actors run on the member."""
+    """Start a member that hosts all actors, and a node with an expiring certificate."""
     cluster = new_cluster()
     issued(folder, cluster, TTL)
     config = NodeConfig(drain_timeout=0.5)
@@ -111,14 +111,14 @@ async def rests_on(link: Link, until: float) -> None:
 
 
 def pass_time(node: Node, seconds: float) -> None:
-    """Let a node believe that so many seconds have passed."""
+    """Advance the clock by which a node checks certificates."""
     node._trust._clock = lambda: time.time() + seconds
 
 
 @pytest.fixture(autouse=True)
 def _files_are_looked_at_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_module, "REFRESH", 0.02)
-    monkeypatch.setattr(pledges, "AGAIN", 0.02)
+    monkeypatch.setattr(certificate_renewal, "RETRY_INTERVAL", 0.02)
 
 
 ALL = pytest.mark.parametrize("issued", [limited, unlimited, by_the_company])

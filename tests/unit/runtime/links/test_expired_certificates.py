@@ -1,4 +1,4 @@
-"""A node whose certificate has ended is in nobody's way, and comes back when it was renewed."""
+"""A node with an expired certificate does not block the cluster, and rejoins after renewal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What whoever has taken over a limited node tries beyond what its credential allows."""
+"""A compromised limited node cannot do more than its credential allows."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Shop(Actor, expose=True):
 
 @dataclass
 class Edge:
-    """A limited node's credential in the wrong hands, connected to `node` and known by the other one."""
+    """A raw peer with a limited credential, connected to `node` and known to the second node."""
 
     credential: Path
     trust: Trust
@@ -65,7 +65,7 @@ class Edge:
         self.writer.write(struct.pack("!I", len(data)) + data)
 
     async def answer(self, number: int) -> list[Any]:
-        """Return what the node answers to a call."""
+        """Return the node's reply to a call."""
         async with asyncio.timeout(5):
             while True:
                 (size,) = struct.unpack("!I", await self.reader.readexactly(4))

@@ -1,4 +1,4 @@
-"""Names and keys: bounded where they are made, and where they arrive."""
+"""The sizes of names and keys are checked both on creation and on receipt."""
 
 from __future__ import annotations
 
@@ -185,5 +185,5 @@ async def test_nodes_that_are_made_up_are_few(here: Place, monkeypatch: pytest.M
         peer.define()
         for n in range(20):
             peer.say([wire.REQUEST_X, n, 1, "k", 5000, 1, [*META[:4], f"made up {n}", *META[5:]]])
-        assert "none of the members" in await peer.cut_off()
+        assert "which is not a member" in await peer.cut_off()
     assert len(here.node._parts.peers.links) < 10

@@ -1,4 +1,4 @@
-"""Links over TLS: who is at the other end, what a limited or unproven peer gets, what a refusal says."""
+"""Links over TLS: peer identity, the rights of limited and unauthenticated peers, and refusal messages."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def only_pickle_carries() -> object:
 
 @asynccontextmanager
 async def pair(of_caller: dict[str, Any], of_owner: dict[str, Any]) -> AsyncIterator[Place]:
-    """Start two nodes of their own options; all actors run on the second."""
+    """Start two nodes with separate options. All actors run on the second."""
     cluster = new_cluster()
     async with Node(cluster=cluster, discovery=[], **of_owner) as owner:
         seeds = [Seeds([owner.address])]
@@ -94,11 +94,11 @@ async def test_a_peer_that_the_view_shows_with_another_key_is_dropped(there: Pla
 
 
 async def test_the_dialler_says_why_the_other_refused_it() -> None:
-    """What TLS cannot know, such as whether this is the same run, the hellos find out."""
+    """The hellos check facts that TLS cannot, such as the incarnation."""
     async with a_place(REMOTE) as place:
-        place.owner._parts.peers.node_id = "renamed"
+        place.owner._parts.peers.handshake._node_id = "renamed"
         error = await raised(using(place.node.ref(Echo, 1), timeout=0.5).say(1))
-        place.owner._parts.peers.node_id = place.owner.id
+        place.owner._parts.peers.handshake._node_id = place.owner.id
         assert isinstance(error, Unreachable)
         assert "this is node renamed" in str(error)
 
@@ -232,7 +232,7 @@ async def test_with_a_secret_a_node_listens_beyond_the_loopback(
 
 
 def of_an_own_authority(at: Path, cluster: str) -> Certificates:
-    """Make what a company would hand out: one certificate for all processes of a machine."""
+    """Create one certificate for all processes of a machine, as a company's authority would."""
     now = datetime.now(UTC)
     signing, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "the company")])

@@ -1,4 +1,4 @@
-"""Who has lost a right loses it for what is under way."""
+"""Revoking a permission also ends the calls in progress."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.links import revocation as review
+from ringcast.runtime.links import revocation
 from ringcast.security.credential import issue
 from tests.unit.runtime.outside import outside
 from tests.unit.runtime.places import eventually, gates, raised
@@ -57,7 +57,7 @@ class Desk(Actor, expose=True):
 
 
 class Hook:
-    """An `authorize` that refuses whom it is told to."""
+    """An `authorize` hook with a deny list that the test controls."""
 
     def __init__(self) -> None:
         self.refused = set[str]()
@@ -70,11 +70,11 @@ class Hook:
 
 @pytest.fixture(autouse=True)
 def _often(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
-    monkeypatch.setattr(review, "PAUSE", 0.05)
+    monkeypatch.setattr(revocation, "PAUSE", 0.05)
 
 
 async def loses_all(desk: Any, hook: Hook, name: str) -> None:
-    """Have a stream, a running call, and some that wait; refuse who has them, and see them end."""
+    """Start a stream, a running call and queued calls; then deny their caller and check that all end."""
     stream = desk.news("stream")
     assert await anext(stream) == 1
     running = submit(desk.wait, "gate")
@@ -165,7 +165,7 @@ async def test_a_round_takes_a_small_share_of_the_loop(tmp_path: Path) -> None:
             yield len(looked) < 4
 
     async with outside(tmp_path, remote=False) as out:
-        going = review.Review(out.gateway._host, look)
+        going = revocation.Review(out.gateway._host, look)
         going.begin()
         going.begin()
         await eventually(lambda: len(looked) == 4)

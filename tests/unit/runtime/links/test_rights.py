@@ -1,4 +1,4 @@
-"""Whose rights a handler has, who may use a node in clear, and what else the page on security tells of them."""
+"""The rights that docs/security.md describes, including those of handlers and of peers without TLS."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.runtime.places import eventually, new_cluster, raised
 
 
 class Safe(Actor):
-    """Nothing here is open to clients."""
+    """An actor with no handler exposed to clients."""
 
     def __init__(self) -> None:
         self._is_open = False
@@ -50,7 +50,7 @@ class Porter(Actor, expose=True):
 
 
 made = list[str]()
-"""What was made on the way of a call: records, and actors."""
+"""The records and actors that were created during a call."""
 
 
 @dataclass
@@ -75,7 +75,7 @@ class Gate(Actor):
 
 
 async def edge_of(out: Outside, folder: Path) -> Node:
-    """Return a node with a credential that lets it call all there is."""
+    """Return a node whose credential allows every call."""
     file = folder / "edge.credential"
     file.write_text(issue(out.secret, out.cluster, "node", "edge", now=time.time(), ttl=600.0, allow=["*"]).render())
     file.chmod(0o600)
@@ -136,7 +136,7 @@ async def test_logs_hold_actors_keys_and_no_arguments() -> None:
 
 
 async def test_in_clear_whoever_is_on_the_machine_joins_calls_and_steers() -> None:
-    """Another secret, as another user of the machine has one."""
+    """Use a different secret, as another user of the machine would."""
     cluster = new_cluster()
     mine, theirs = (Secret((new_key(time.time()),)).render().encode() for _ in range(2))
     options: dict[str, Any] = {"cluster": cluster, "tls": False}
@@ -159,7 +159,7 @@ class Ledger(DurableActor[Any]):
 
 
 class OnlyPickled:
-    """Nothing that the codec knows."""
+    """A type that the codec does not support."""
 
 
 async def test_nothing_is_stored_as_a_pickle() -> None:

@@ -1,4 +1,4 @@
-"""What a node that is cut off from the majority of its cluster says of itself, in virtual time."""
+"""The events that a node emits when it is cut off from the majority, in virtual time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ringcast.testing import Cluster, cluster, simulated
 
 
 def listen(c: Cluster, number: int) -> Callable[[], list[LeaseLost | LeaseRegained]]:
-    """Return what gives the events of a node's lease that it has told its application so far."""
+    """Return a function that lists the lease events a node has emitted so far."""
     told: list[Event] = []
 
     async def hear(node: Node) -> None:

@@ -1,4 +1,4 @@
-"""A node leaves while an actor is being made that wants something which nobody can give it any more."""
+"""A node leaves while a starting actor waits for something that is no longer available."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Clerk(Actor):
 
 
 class Office(DurableActor[dict[str, int]], name="test.LeavingOffice"):
-    """What it does in `on_start` is said by its key."""
+    """An actor whose key selects its behaviour in `on_start`."""
 
     async def on_start(self) -> None:
         if not self.state:
@@ -68,7 +68,7 @@ def a_node(folder: Path, cluster: str) -> Node:
 
 
 async def leave_at_work(node: Node) -> None:
-    """Leave while an actor is being made, and let it go on then."""
+    """Leave while an actor is starting, and then let the actor continue."""
     await gates.entered("start", 10)
     leaving = asyncio.create_task(node.leave())
     await eventually(lambda: node._host.is_leaving)

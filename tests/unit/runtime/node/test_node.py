@@ -1,4 +1,4 @@
-"""A node: its options, how it begins and ends, and what it says of the cluster."""
+"""`Node`: its options, starting and leaving, and its view of the cluster."""
 
 from __future__ import annotations
 

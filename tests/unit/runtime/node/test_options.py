@@ -1,4 +1,4 @@
-"""Variables as platforms set them: empty, quoted, with blanks; and the secret, which leaves the environment."""
+"""Empty, quoted and padded environment variables, and removal of the secret from the environment."""
 
 from __future__ import annotations
 

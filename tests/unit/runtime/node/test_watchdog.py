@@ -1,4 +1,4 @@
-"""The watchdog: who keeps the loop to himself is named, and who did not run at all is not."""
+"""The watchdog names code that blocks the loop, and does not blame code for a suspended process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks: arguments and replies, refs on their way, what cannot travel, what a ref refuses."""
+"""Asks: arguments, replies, refs in messages, unencodable values and invalid uses of a ref."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits and cancellation: what is executed, what is not, and what the caller is told."""
+"""Timeouts and cancellation: whether the handler runs, and which error the caller gets."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class Slow(Actor):
 
 
 async def answers(slow: Slow) -> bool:
-    """Whether an actor still handles messages."""
+    """Return whether an actor still handles messages."""
     async with asyncio.timeout(5):
         await slow.note("answers")
     return bool(gates.seen.pop() == "answers")
@@ -409,7 +409,7 @@ async def test_a_call_that_was_cancelled_before_it_began_is_not_sent(place: Plac
 
 
 async def test_a_cancel_that_overtakes_its_call_still_wins(there: Place) -> None:
-    """The call goes round by a node that has to send it on; the cancel comes first."""
+    """A third node forwards the call, so the cancel arrives first."""
     slow = there.node.ref(Slow, "s")
     await slow.note("there")
     link = there.node._parts.peers.link(there.owner.id)

@@ -1,6 +1,6 @@
-"""Actors move to another node while messages wait for them, and one of these cannot go there.
+"""Actors move to another node with queued messages, one of which cannot be forwarded.
 
-It costs its sender an error, at once. Those before and behind it are answered, and so is what comes later.
+That message fails at once. Earlier and later messages are answered.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from tests.unit.runtime.carts import Cart, moving
 from tests.unit.runtime.places import eventually
 
 GOOD = 50
-"""Messages that wait for each actor and can go anywhere."""
+"""The number of ordinary messages queued for each actor."""
 
 
 class Price:
-    """Travels as a pickle only."""
+    """A value that can only be encoded with pickle."""
 
     def __init__(self, cents: int) -> None:
         self.cents = cents
 
 
 class Fickle:
-    """Can be packed when it is sent, and not when it is sent on."""
+    """A value that can be encoded when it is sent, but not when it is forwarded."""
 
     def __init__(self, times: int) -> None:
         self.times = times
@@ -39,7 +39,7 @@ class Fickle:
 
 
 class Brittle:
-    """Can be put together where it is sent to, and not where it is sent on to."""
+    """A value that the first owner can decode, but the next owner cannot."""
 
     def __init__(self, times: int) -> None:
         if not times:
@@ -60,7 +60,7 @@ def of_no_module() -> object:
 
 
 async def fails_alone(things: list[Callable[[], object]], joins: NodeConfig | None, *, only_own: bool = False) -> None:
-    """See what becomes of such messages, asked, told and streamed, among many others."""
+    """Move actors that have the value queued in an ask, a tell and a stream among ordinary messages."""
     good: dict[Cart, list[asyncio.Future[str]]] = {}
     bad: dict[Cart, list[asyncio.Future[Any]]] = {}
     told: list[asyncio.Future[None]] = []

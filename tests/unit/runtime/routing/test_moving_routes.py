@@ -1,4 +1,4 @@
-"""Messages that arrive where their actor is not: held for a view, sent on, or refused in words."""
+"""A message that reaches the wrong node waits for a view, is forwarded, or is refused with a reason."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ import pytest
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Node, Seeds, Unreachable, handler, submit
 from ringcast.actors.actor import actor_type
 from ringcast.actors.messages import Message
+from ringcast.runtime.activation.envelope import Envelope
 from ringcast.runtime.activation.kinds import Kind
-from ringcast.runtime.links.calls import Call, Parcel
+from ringcast.runtime.links.calls import Call
 from ringcast.runtime.routing import routes
+from ringcast.runtime.routing.forwarding import ForwardedParcel
 from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import eventually, gates, new_cluster
 
@@ -106,7 +108,7 @@ async def test_a_message_waits_for_the_view_that_its_sender_has_seen() -> None:
 
 @pytest.mark.parametrize("size", [1, 200_000])
 async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) -> None:
-    """A call that came by way of a third node may be answered before there is a connection to its caller."""
+    """A forwarded call may complete before the owner is connected to its caller."""
     async with two_hosts() as (one, two):
         key, _ = await owned_by(one, one)
         kind, message = known(one)
@@ -128,21 +130,20 @@ async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) 
 async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
-        _, message = known(two)
+        kind, message = known(two)
         asked = submit(ref.hold, "for ever")
         await gates.entered("for ever")
         (number,) = [number for number, call in one._router.calls.items() if call.message.name == "hold"]
         link = two._parts.peers.link("a node that is no member")
-        meta: list[Any] = [["second"], {}, [], None, one.id, 1, None]
-        frame, buffers = link.pack_parts([wire.REQUEST_X, number, message.number, key, 5000, 1, meta])
-        two._parts.incoming.undeliverable(Parcel(message, 0, frame, buffers, None), "it is gone")
+        request: Envelope = (message, ["second"], None, two._parts.peers.link(one.id), number, math.inf, (), None)
+        two._parts.incoming.undeliverable(ForwardedParcel(two._host, link, kind, key, request, 1, None), "it is gone")
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
-        told: list[Any] = [wire.TELL_X, message.number, key, 1, [["told"], {}, None, None, 1]]
-        two._parts.incoming.undeliverable(Parcel(message, 0, *link.pack_parts(told), None), "it is gone")
+        told: Envelope = (message, ["told"], None, None, 0, math.inf, (), None)
+        two._parts.incoming.undeliverable(ForwardedParcel(two._host, link, kind, key, told, 1, None), "it is gone")
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", "it is gone")]
 
 
@@ -150,8 +151,8 @@ async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> N
 async def test_a_call_that_was_sent_on_to_a_node_that_is_gone_has_an_end(
     method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who sent it on had not heard that the node is gone: a call that may run twice runs again, another one fails."""
-    monkeypatch.setattr(routes, "ADRIFT", 0.01)
+    """The forwarding node had a stale view. A call that is safe to repeat is resent, and any other fails."""
+    monkeypatch.setattr(routes, "REROUTE_TIMEOUT", 0.01)
     async with two_hosts() as (one, two):
         _, ref = await owned_by(two, one)
         asked = submit(getattr(ref, method), "adrift")
@@ -160,7 +161,9 @@ async def test_a_call_that_was_sent_on_to_a_node_that_is_gone_has_an_end(
         sent = call.parcel
         one._router.routes.moved(number, "a node that was killed", one.view.number - 1)
         if method == "hold":
-            with pytest.raises(Unreachable, match="the node is gone, to which another one had sent it on") as caught:
+            with pytest.raises(
+                Unreachable, match="the call was forwarded to that node, which is no longer a member"
+            ) as caught:
                 await asked
             assert caught.value.certainty is MAYBE_EXECUTED
             gates.let_go("adrift")

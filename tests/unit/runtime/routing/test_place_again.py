@@ -1,14 +1,14 @@
-"""What was to be sent on to a node that is lost before it could be: the next owner gets it."""
+"""A message waiting to be forwarded to a lost node goes to the next owner."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+import math
 
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.links.calls import Parcel
-from ringcast.runtime.transport import frames as wire
+from ringcast.runtime.activation.envelope import Envelope
+from ringcast.runtime.routing.forwarding import ForwardedParcel
 
 
 class Heard(Actor):
@@ -29,11 +29,11 @@ async def test_a_message_for_a_node_that_is_lost_goes_to_the_next_owner() -> Non
     async with Node(cluster="again", discovery=[]) as node:
         ref = node.ref(Heard, "h")
         host, peers = node._host, node._parts.peers
-        message = host.kinds.of(actor_type(Heard)).actor.messages["say"]
+        kind = host.kinds.of(actor_type(Heard))
+        message = kind.actor.messages["say"]
         lost = peers.link("a node that is no member")
-        head: list[Any] = [wire.TELL_X, message.number, "h", node.view.number, [["forwarded"], {}, None, None, 1]]
-        frame, buffers = lost.pack_parts(head)
-        lost.backlog.append(Parcel(message, 0, frame, buffers, None))
+        told: Envelope = (message, ["forwarded"], None, None, 0, math.inf, (), None)
+        lost.backlog.append(ForwardedParcel(host, lost, kind, "h", told, 1, None))
 
         peers._drop("a node that is no member")
 

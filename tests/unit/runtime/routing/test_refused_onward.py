@@ -1,4 +1,4 @@
-"""A message was sent on to the actor's new owner, which cannot take it in: the node that had asked hears of it."""
+"""If the new owner cannot accept a forwarded message, the original caller gets the error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streamed replies: order, flow control, limits of each item, and the many ways to end."""
+"""Streamed replies: order, flow control, per-item timeouts, and closing."""
 
 from __future__ import annotations
 
@@ -412,7 +412,7 @@ async def test_asking_for_a_stream_without_its_class_is_an_error(there: Place) -
 
 
 async def test_the_limit_of_an_item_does_not_shrink_while_the_stream_waits_for_its_turn(place: Place) -> None:
-    """What the request waited in the mailbox is not taken off the time that a reader may be silent."""
+    """Time spent in the mailbox does not shorten the reader's idle timeout."""
     source = using(place.node.ref(Source, "busy"), timeout=1.0)
     busy = asyncio.create_task(source.pause("go on"))
     items = source.count_to(3 * WINDOW)

@@ -1,4 +1,4 @@
-"""Calls to actors that nobody hosts, or nobody yet."""
+"""Calls to actors whose class is not hosted, or not hosted yet."""
 
 from __future__ import annotations
 
