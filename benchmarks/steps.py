@@ -1,7 +1,8 @@
-"""The steps of a message, and which of them a line of the runtime belongs to.
+"""Maps lines of the runtime to the steps of a message, for profiles.
 
-A stack is looked at from the inside out, and the first frame that a rule knows decides. Rules name a file, functions
-and what a statement says, not line numbers: the hot path writes several steps out in one function, and it changes.
+A stack is searched from its innermost frame, and the first frame that matches a rule decides the step. Rules match the
+file, the function and the statement's text, because the hot path inlines several steps in one function and line numbers
+change.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TypeAlias
 __all__ = ["LOOP", "STEPS", "Place", "step_of"]
 
 Place: TypeAlias = tuple[CodeType, int]
-"""A frame: its code, and the line that it is at."""
+"""A stack frame: its code object and line number."""
 
 LOOP = "loop"
 STEPS = {
@@ -39,43 +40,45 @@ STEPS = {
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What the statements of some functions of a file are; `says` is looked for in the statement's first line."""
+    """Assigns statements of a file to a step. `function` and `statement` are regular expressions."""
 
     file: str
     function: str
-    says: str
+    statement: str
     step: str
 
 
-def _rule(file: str, step: str, function: str = "", says: str = "") -> Rule:
-    return Rule(file, function, says, step)
+def _rule(file: str, step: str, function: str = "", statement: str = "") -> Rule:
+    return Rule(file, function, statement, step)
 
 
-_ASKING = r"^_?(ask|tell)$"
+_ASKING = r"^(ask|_ask|tell|_tell)$"
 RULES = (
     _rule("benchmarks/counters.py", "turn"),
     _rule("benchmarks/workloads.py", "driver"),
     _rule("benchmarks/ours.py", "driver"),
     _rule("actors/ref.py", "ref"),
     _rule("actors/verbs.py", "ref"),
-    _rule("runtime/routing/router.py", "pack", _ASKING, r"\bpack\b|ttl = |_parcel|PLAIN|^frame = None|head = |meta = "),
-    _rule("runtime/routing/router.py", "write", _ASKING, r"link\.send|routes\.send|credit|is_full|drained"),
+    _rule("runtime/routing/router.py", "pack", _ASKING, r"\bpack\b|ttl = |_parcel|PLAIN|^head\b|^told = "),
+    _rule("runtime/routing/router.py", "write", _ASKING, r"link\.send|routes\.send|credit|drained|\bout\b|^connection"),
     _rule(
         "runtime/routing/router.py",
         "mailbox",
         _ASKING,
-        r"run_now|move_now|activate|accept_local|cells\.get|cell\.task|deliver",
+        r"run_now|move_now|activate|accept_local|cells\.get|cell\.task|deliver|queue",
     ),
     _rule("runtime/routing/router.py", "reply", _ASKING, r"NOT_NOW|SUSPENDED|until_monotonic|_answer|isolate"),
     _rule("runtime/routing/router.py", "reply", r"^(_answer|_answered_late|localize)$"),
     _rule("runtime/routing/router.py", "route", _ASKING, r"route\b.*=|route\.version|link = "),
-    _rule("runtime/routing/router.py", "route", r"^(aim|_aim.*)$"),
-    _rule("runtime/routing/router.py", "envelope", _ASKING, r"call|number|now|deadline|envelope|limits|limit|cell"),
+    _rule("runtime/routing/router.py", "route", r"^aim$"),
+    _rule("runtime/routing/router.py", "envelope", _ASKING, r"call|number|now|deadline|envelope|limit|cell"),
     _rule("runtime/routing/router.py", "ref"),
     _rule("runtime/routing/deadlines.py", "envelope"),
-    _rule("runtime/links/calls.py", "reply", r"^(reply|fail|refuse|item|end)$"),
+    _rule("runtime/routing/local_replies.py", "reply"),
+    _rule("runtime/links/calls.py", "reply", r"^(fail|refuse)$"),
     _rule("runtime/links/calls.py", "envelope"),
-    _rule("runtime/routing/routes.py", "write", r"^(send|granted)$"),
+    _rule("runtime/routing/routes.py", "write", r"^(send|granted|_flush|_send_waiting|_send_one|_credit)$"),
+    _rule("runtime/links/route.py", "write", r"^wait$"),
     _rule("runtime/routing/routes.py", "route"),
     _rule("runtime/activation/kinds.py", "route"),
     _rule("discovery/partitions/ring.py", "route"),
@@ -88,7 +91,7 @@ RULES = (
     _rule("runtime/routing/incoming.py", "mailbox"),
     _rule("runtime/flow/in_flight.py", "mailbox"),
     _rule("runtime/transport/connection.py", "write", r"^(write|_has_room|send_parts|go_on)$"),
-    _rule("runtime/transport/large_sender.py", "write", r"^(next_write|_announce)$"),
+    _rule("runtime/transport/large_sender.py", "write"),
     _rule("runtime/transport/connection.py", "unpack", r"^(_batch|_take_in)$", r"feed|unpack|check_msgpack"),
     _rule("runtime/transport/connection.py", "read"),
     _rule("runtime/transport/large_messages.py", "write", r"^cut$"),
@@ -110,11 +113,11 @@ RULES = (
     _rule("runtime/activation/host.py", "mailbox"),
     _rule("runtime/activation/ownership.py", "mailbox"),
 )
-"""In order: the first that fits. The codec has none: what it does belongs to who called it."""
+"""The first matching rule applies. The codec has no rule, so its time counts towards its caller."""
 
 
 def step_of(stack: tuple[Place, ...]) -> str:
-    """Return the step that a stack is in; its innermost frame comes first."""
+    """Return the step of a stack, given innermost frame first."""
     for code, line in stack:
         step = _step(code, line)
         if step is not None:
@@ -128,21 +131,21 @@ def _step(code: CodeType, line: int) -> str | None:
     for rule in RULES:
         if rule.file not in path[-60:] or not re.search(rule.function, code.co_name):
             continue
-        if not rule.says or re.search(rule.says, _statement(code.co_filename, line)):
+        if not rule.statement or re.search(rule.statement, _statement(code.co_filename, line)):
             return rule.step
     return None
 
 
 def _statement(path: str, line: int) -> str:
-    """Return the text of the statement that a line belongs to; of one that holds others, its head only."""
+    """Return the statement at a line, without comments. For a compound statement, return only its header."""
     lines = linecache.getlines(path)
     first, last = _extents(path).get(line, (line, line))
-    return " ".join(text.strip() for text in lines[first - 1 : last])
+    return " ".join(text.partition("# ")[0].strip() for text in lines[first - 1 : last])
 
 
 @cache
 def _extents(path: str) -> dict[int, tuple[int, int]]:
-    """Return, by line, where the statement begins and ends."""
+    """Return the first and last line of the statement at each line."""
     extents: dict[int, tuple[int, int]] = {}
     for node in ast.walk(ast.parse("".join(linecache.getlines(path)))):  # outer ones first
         if isinstance(node, ast.stmt):

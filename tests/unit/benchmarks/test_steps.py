@@ -1,6 +1,8 @@
 """The steps that a profile divides a message into, against the runtime's own code."""
 
 import inspect
+import re
+from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -11,6 +13,7 @@ from benchmarks.steps import LOOP, RULES, STEPS, Place, step_of
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.links.link import Link
+from ringcast.runtime.routing.local_replies import LocalSink
 from ringcast.runtime.routing.router import Router
 from ringcast.runtime.transport.connection import Connection
 
@@ -28,6 +31,14 @@ def test_every_rule_leads_to_a_step() -> None:
     assert {rule.step for rule in RULES} == set(STEPS) - {LOOP}
 
 
+def test_rules_name_files_and_functions_that_exist() -> None:
+    root = Path(inspect.getfile(step_of)).parents[1]
+    for rule in RULES:
+        defined = re.findall(r"def (\w+)", (root / rule.file).read_text(encoding="utf-8"))
+        if rule.function.startswith("^"):
+            assert set(re.findall(r"\w+", rule.function)) <= set(defined), rule
+
+
 @pytest.mark.parametrize(
     ("where", "step"),
     [
@@ -36,6 +47,10 @@ def test_every_rule_leads_to_a_step() -> None:
         (place(Router.ask, "call.deadline ="), "envelope"),
         (place(Router.ask, "link.send("), "write"),
         (place(Router.ask, "cell.run_now("), "mailbox"),
+        (place(Router.tell, "told = ["), "pack"),
+        (place(Router.tell, "out.append("), "write"),
+        (place(Router.tell, "queue.append("), "mailbox"),
+        (place(LocalSink.reply), "reply"),
         (place(Link.reply), "reply"),
         (place(Link.flush), "write"),
         (place(Link.receive, "call.set_result("), "reply"),
