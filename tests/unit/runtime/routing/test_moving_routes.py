@@ -144,7 +144,8 @@ async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> N
 
         told: Envelope = (message, ["told"], None, None, 0, math.inf, (), None)
         two._parts.incoming.undeliverable(ForwardedParcel(two._host, link, kind, key, told, 1, None), "it is gone")
-        assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", "it is gone")]
+        reason = f"{kind.name}[{key}]: it is gone (not sent)"
+        assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", reason)]
 
 
 @pytest.mark.parametrize("method", ["hold", "holding"])
