@@ -149,7 +149,7 @@ class Client:
             raise ConfigError(f"client {self.name} is {self._state}: a client starts once, make a new one")
         self._state = "running"
         router, host, uplink = self._router, self._host, self._uplink
-        router.loop = router.routes.loop = router.limits.loop = asyncio.get_running_loop()
+        router.loop = router.routes.loop = router.deadlines.loop = asyncio.get_running_loop()
         host.loop = host.runners.loop = router.loop
         router.stopped = None
         await uplink.start()

@@ -34,7 +34,7 @@ from .relayed_call import Receipt, RelayedCall
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
-    from ..links.authorization import Sieve
+    from ..links.authorization import FrameFilter
     from ..links.route import Route
     from .gateway import Gateway
 
@@ -99,7 +99,7 @@ class ClientLink(Link):
         connection.unpacker = connection.small_unpacker = unpacker(wire.MAX_BATCH)
         connection.short_unpacker = None
 
-    def _make_sieve(self) -> Sieve | None:
+    def _make_frame_filter(self) -> FrameFilter | None:
         return None
 
     def _packed_error(self, error: CallError) -> list[Any]:
@@ -389,7 +389,7 @@ class ClientLink(Link):
         self._forward(
             call, route, [wire.FOR_CLIENT, number, *names, frame.key, frame.ttl_ms, router.routes.view_number, meta]
         )
-        router.limits.watch()
+        router.deadlines.watch()
 
     def _forward(self, call: RelayedCall, route: Route, head: list[Any]) -> None:
         if route.link is None:

@@ -40,7 +40,7 @@ from ..transport.connection import Connection
 from ..transport.frames import framed
 
 if TYPE_CHECKING:
-    from ..links.authorization import Sieve
+    from ..links.authorization import FrameFilter
     from ..routing.router import Router
     from .credentials import ClientCredentials
 
@@ -99,7 +99,7 @@ class GatewayLink(Link):
         """Cancel a call or, if it has expired, ask where it is."""
         self.send_frame([wire.CANCEL, number, expired])
 
-    def _make_sieve(self) -> Sieve | None:
+    def _make_frame_filter(self) -> FrameFilter | None:
         return None
 
     def _define(self, message: Message) -> None:

@@ -108,8 +108,8 @@ def hello(data: bytes) -> None:
     node = _node().node
     try:
         said = hello_of(data)
-        node._parts.peers._check(said, None, None)
-        node._parts.peers._check_meant(said)
+        node._parts.peers.handshake.check(said, None, None)
+        node._parts.peers.handshake.check_addressee(said, node._parts.peers.incarnation)
     except (ValueError, CodecError, HandshakeRefused):
         return
 

@@ -72,7 +72,7 @@ async def test_a_dial_that_has_begun_is_void_by_what_is_told_from_then_on() -> N
         assert not two._parts.peers.links[one.id].is_up
         told = two._parts.peers._hello(one.id)["dials"]
         assert await asking == "hello"
-        assert one._parts.peers.links[two.id].void_dials == told
+        assert one._parts.peers.links[two.id].stale_dials == told
 
 
 async def test_a_connection_that_ended_is_dialled_again() -> None:

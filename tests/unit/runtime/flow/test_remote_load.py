@@ -71,128 +71,128 @@ async def answer(calls: list[Call], number: int, error: Exception | None = None)
 
 def late(clock: Clock) -> RemoteLoad:
     """Return the load estimate of an actor after a timeout."""
-    strain = RemoteLoad(clock.now)
-    strain.late(clock.now)
-    return strain
+    ask_load = RemoteLoad(clock.now)
+    ask_load.late(clock.now)
+    return ask_load
 
 
-def under_way(strain: RemoteLoad, number: int) -> list[Call]:
+def under_way(ask_load: RemoteLoad, number: int) -> list[Call]:
     calls = [Call() for _ in range(number)]
     for call in calls:
-        strain.count(call)
+        ask_load.count(call)
     return calls
 
 
 async def test_nothing_seen_admits_all(clock: Clock) -> None:
-    strain = late(clock)
-    under_way(strain, 1000)
-    assert strain.admits(0.001, clock.now)
+    ask_load = late(clock)
+    under_way(ask_load, 1000)
+    assert ask_load.admits(0.001, clock.now)
 
 
 async def test_those_ahead_take_as_long_as_answers_come(clock: Clock) -> None:
-    strain = late(clock)
-    calls = under_way(strain, 60)
+    ask_load = late(clock)
+    calls = under_way(ask_load, 60)
     clock.now += 0.5
     await answer(calls, 49)  # and one that is on its way: a hundred a second
-    assert strain.ahead == 11
-    assert strain.wait == pytest.approx(0.11)
-    assert strain.admits(0.12 / PART, clock.now)
-    assert not strain.admits(0.10 / PART, clock.now)
+    assert ask_load.ahead == 11
+    assert ask_load.wait == pytest.approx(0.11)
+    assert ask_load.admits(0.12 / PART, clock.now)
+    assert not ask_load.admits(0.10 / PART, clock.now)
 
 
 async def test_the_less_is_answered_the_less_is_admitted(clock: Clock) -> None:
-    strain = late(clock)
-    under_way(strain, 10)
+    ask_load = late(clock)
+    under_way(ask_load, 10)
     admitted: list[bool] = []
     for _ in range(4):
         clock.now += 0.1
-        admitted.append(strain.admits(4.0, clock.now))
+        admitted.append(ask_load.admits(4.0, clock.now))
     assert admitted == [True, True, False, False]
 
 
 async def test_before_a_limit_has_passed_nobody_is_refused_of_whom_it_is_not_known(clock: Clock) -> None:
-    strain = RemoteLoad(clock.now)
-    calls = under_way(strain, 1000)
+    ask_load = RemoteLoad(clock.now)
+    calls = under_way(ask_load, 1000)
     clock.now += 0.5
     await answer(calls, int(ENOUGH) - 1)
-    assert strain.admits(0.001, clock.now), "it may have stood still, and go on quickly"
+    assert ask_load.admits(0.001, clock.now), "it may have stood still, and go on quickly"
     await answer(calls, 1)
-    assert not strain.admits(0.001, clock.now)
+    assert not ask_load.admits(0.001, clock.now)
 
 
 async def test_until_somebody_is_refused_the_queue_may_be_long(clock: Clock) -> None:
-    strain = RemoteLoad(clock.now)
-    calls = under_way(strain, 130)
+    ask_load = RemoteLoad(clock.now)
+    calls = under_way(ask_load, 130)
     clock.now += 0.5
     await answer(calls, 49)
-    wait = strain.wait
+    wait = ask_load.wait
     assert wait == pytest.approx(0.81)
-    assert strain.admits(wait / FIRST_PART + 0.01, clock.now)
-    assert not strain.admits(wait / FIRST_PART - 0.01, clock.now)
-    assert not strain.admits(wait / FIRST_PART + 0.01, clock.now), "and from then on it is to be shorter"
-    assert strain.admits(wait / PART + 0.01, clock.now)
+    assert ask_load.admits(wait / FIRST_PART + 0.01, clock.now)
+    assert not ask_load.admits(wait / FIRST_PART - 0.01, clock.now)
+    assert not ask_load.admits(wait / FIRST_PART + 0.01, clock.now), "and from then on it is to be shorter"
+    assert ask_load.admits(wait / PART + 0.01, clock.now)
 
 
 async def test_those_behind_do_not_count(clock: Clock) -> None:
-    strain = late(clock)
-    calls = under_way(strain, 60)
+    ask_load = late(clock)
+    calls = under_way(ask_load, 60)
     clock.now += 0.5
     await answer(calls, 49)
-    assert not strain.admits(0.10 / PART, clock.now)
-    assert strain.admits(0.10 / PART, clock.now, behind=2)
+    assert not ask_load.admits(0.10 / PART, clock.now)
+    assert ask_load.admits(0.10 / PART, clock.now, behind=2)
 
 
 async def test_errors_of_the_runtime_are_no_answers_and_those_of_handlers_are(clock: Clock) -> None:
-    strain = RemoteLoad(clock.now)
-    calls = under_way(strain, 41)
+    ask_load = RemoteLoad(clock.now)
+    calls = under_way(ask_load, 41)
     clock.now += 0.4
     await answer(calls, 10, CallError("refused", certainty=NOT_SENT))
-    assert strain.wait == pytest.approx(31 * 0.4)
+    assert ask_load.wait == pytest.approx(31 * 0.4)
     await answer(calls, 9, LookupError("what the handler raised"))
-    assert strain.wait == pytest.approx(22 * 0.4 / 10)
+    assert ask_load.wait == pytest.approx(22 * 0.4 / 10)
     calls[0].cancel()
     await asyncio.sleep(0)
-    assert strain.wait == pytest.approx(21 * 0.4 / 10)
+    assert ask_load.wait == pytest.approx(21 * 0.4 / 10)
 
 
 async def test_an_idle_time_makes_nobody_slow(clock: Clock) -> None:
-    strain = late(clock)
-    calls = under_way(strain, 9)
+    ask_load = late(clock)
+    calls = under_way(ask_load, 9)
     clock.now += 0.1
     await answer(calls, 9)
     clock.now += 1000.0
-    assert strain.admits(0.1, clock.now)
-    under_way(strain, 10)
-    assert strain.admits(0.1 / PART + 0.01, clock.now)
-    assert strain.wait == pytest.approx(0.1)
+    assert ask_load.admits(0.1, clock.now)
+    under_way(ask_load, 10)
+    assert ask_load.admits(0.1 / PART + 0.01, clock.now)
+    assert ask_load.wait == pytest.approx(0.1)
 
 
 async def test_what_was_seen_before_counts_less_and_less(clock: Clock) -> None:
-    strain = RemoteLoad(clock.now)
-    calls = under_way(strain, 1000)
+    ask_load = RemoteLoad(clock.now)
+    calls = under_way(ask_load, 1000)
     clock.now += HORIZON
     await answer(calls, 99)
-    slow = strain.wait / strain.ahead
+    slow = ask_load.wait / ask_load.ahead
     for _ in range(8):
         clock.now += HORIZON / 10
         await answer(calls, 100)
-    assert strain.wait / strain.ahead < slow / 3
+    assert ask_load.wait / ask_load.ahead < slow / 3
 
 
 def test_a_strain_is_over_when_all_has_been_well_for_a_while() -> None:
-    strain = RemoteLoad(10.0)
-    assert not strain.is_over(10.0 + CALM - 0.1)
-    strain.late(12.0)
-    assert not strain.is_over(12.0 + CALM - 0.1)
-    assert strain.is_over(12.0 + CALM)
+    ask_load = RemoteLoad(10.0)
+    assert not ask_load.is_over(10.0 + CALM - 0.1)
+    ask_load.late(12.0)
+    assert not ask_load.is_over(12.0 + CALM - 0.1)
+    assert ask_load.is_over(12.0 + CALM)
 
 
 async def test_a_refusal_keeps_a_strain_up(clock: Clock) -> None:
-    strain = late(clock)
-    under_way(strain, 10)
+    ask_load = late(clock)
+    under_way(ask_load, 10)
     clock.now += CALM
-    assert not strain.admits(1.0, clock.now)
-    assert not strain.is_over(clock.now)
+    assert not ask_load.admits(1.0, clock.now)
+    assert not ask_load.is_over(clock.now)
 
 
 # ---- at the sender -------------------------------------------------------------------------------
@@ -204,10 +204,10 @@ async def strained(place: Place, busy: Busy, waiting: int = 20) -> list[asyncio.
     await gates.entered("gate")
     assert isinstance(await raised(using(busy, timeout=0.05).note("late")), CallTimeout)
     calls = [submit(busy.note, number) for number in range(waiting)]
-    strain = route_of(busy).strain
-    assert strain is not None
-    await eventually(lambda: strain.ahead == waiting + 1)  # the call that was under way before is counted, too
-    await eventually(lambda: not strain.admits(1.0, time.monotonic()))
+    ask_load = route_of(busy).ask_load
+    assert ask_load is not None
+    await eventually(lambda: ask_load.ahead == waiting + 1)  # the call that was under way before is counted, too
+    await eventually(lambda: not ask_load.admits(1.0, time.monotonic()))
     return [first, *calls]
 
 
@@ -266,7 +266,7 @@ async def test_other_actors_and_other_kinds_of_messages_are_not_refused() -> Non
         assert gates.seen == ["another", *range(20), "told"], "what is told keeps its place behind what was asked"
 
 
-def over(strain: RemoteLoad, now: float) -> bool:
+def over(ask_load: RemoteLoad, now: float) -> bool:
     return True
 
 
@@ -290,7 +290,7 @@ async def test_credit_is_set_aside_under_strain_and_given_back_after_it(monkeypa
         await asyncio.gather(*calls, held)
         monkeypatch.setattr(RemoteLoad, "is_over", over)
         assert await busy.note("well again") == "well again"
-        assert route.strain is None
+        assert route.ask_load is None
         assert route.kept == 0
         assert route.credit > 0
 
@@ -322,15 +322,15 @@ async def test_what_has_waited_for_credit_is_refused_when_there_is_no_time_left_
 async def test_an_actor_is_watched_from_half_of_a_limit_on_and_nobody_is_refused_for_that() -> None:
     async with a_place(REMOTE) as place:
         busy = using(place.node.ref(Busy, "b"), timeout=8.0)
-        limits = place.node._router.limits  # pyright: ignore[reportPrivateUsage]
+        deadlines = place.node._router.deadlines  # pyright: ignore[reportPrivateUsage]
         first = submit(busy.wait, "gate")
         await gates.entered("gate")
         [call] = place.node._router.calls.values()  # pyright: ignore[reportPrivateUsage]
-        limits._sweep()  # pyright: ignore[reportPrivateUsage]
-        assert route_of(busy).strain is None, "less is left than of many another limit, but it is all of its own"
+        deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
+        assert route_of(busy).ask_load is None, "less is left than of many another limit, but it is all of its own"
         call.deadline -= 8.0 * EARLY
-        limits._sweep()  # pyright: ignore[reportPrivateUsage]
-        assert route_of(busy).strain is not None
+        deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
+        assert route_of(busy).ask_load is not None
         calls = [submit(busy.note, number) for number in range(100)]
         await asyncio.sleep(0)
         gates.let_go("gate")
@@ -341,13 +341,13 @@ async def test_an_actor_is_watched_from_half_of_a_limit_on_and_nobody_is_refused
 async def test_the_usual_limit_is_known_without_being_said(where: str) -> None:
     async with a_place(where, ask_timeout=8.0) as place:
         busy = place.node.ref(Busy, "b")
-        limits = place.node._router.limits  # pyright: ignore[reportPrivateUsage]
+        deadlines = place.node._router.deadlines  # pyright: ignore[reportPrivateUsage]
         first = submit(busy.wait, "gate")
         await gates.entered("gate")
         [call] = place.node._router.calls.values()  # pyright: ignore[reportPrivateUsage]
         call.deadline -= 8.0 * EARLY
-        limits._sweep()  # pyright: ignore[reportPrivateUsage]
-        assert (route_of(busy).strain is not None) is place.is_remote, "calls of its own node are not watched"
+        deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
+        assert (route_of(busy).ask_load is not None) is place.is_remote, "calls of its own node are not watched"
         gates.let_go("gate")
         assert await first == "gate"
 
@@ -359,7 +359,7 @@ async def test_who_sees_no_limit_pass_sees_no_refusal() -> None:
         await gates.entered("gate")
         calls = [submit(busy.note, number) for number in range(500)]
         await asyncio.sleep(0)
-        assert route_of(busy).strain is None
+        assert route_of(busy).ask_load is None
         gates.let_go("gate")
         assert await asyncio.gather(first, *calls) == ["gate", *range(500)]
 
@@ -370,7 +370,7 @@ async def test_a_late_read_only_call_says_nothing_of_the_queue() -> None:
         first = submit(busy.wait, "gate")
         await gates.entered("gate")
         assert isinstance(await raised(using(busy, timeout=0.05).peek()), CallTimeout)
-        assert route_of(busy).strain is None
+        assert route_of(busy).ask_load is None
         gates.let_go("gate")
         await first
 
@@ -378,21 +378,21 @@ async def test_a_late_read_only_call_says_nothing_of_the_queue() -> None:
 # ---- at the owner --------------------------------------------------------------------------------
 
 
-async def queued(place: Place, busy: Busy, limits: list[float]) -> tuple[Cell, list[asyncio.Task[Any]]]:
-    """Queue one call for each timeout in `limits`."""
+async def queued(place: Place, busy: Busy, deadlines: list[float]) -> tuple[Cell, list[asyncio.Task[Any]]]:
+    """Queue one call for each timeout in `deadlines`."""
     await tell(busy.wait, "gate")
     await gates.entered("gate")
-    calls = [asyncio.create_task(raised(using(busy, timeout=limit).note(limit))) for limit in limits]
+    calls = [asyncio.create_task(raised(using(busy, timeout=limit).note(limit))) for limit in deadlines]
     kinds = place.owner._host.kinds  # pyright: ignore[reportPrivateUsage]
     cell: Cell = next(kind.cells["b"] for kind in kinds.by_name.values() if "b" in kind.cells)
-    await eventually(lambda: len(cell.queue or ()) == len(limits))
+    await eventually(lambda: len(cell.queue or ()) == len(deadlines))
     return cell, calls
 
 
 async def test_a_queue_that_is_too_long_loses_what_has_least_time_left() -> None:
     async with a_place(LOCAL) as place:
-        limits = [20.0 + number * 0.1 for number in range(31)]
-        cell, calls = await queued(place, place.node.ref(Busy, "b"), limits)
+        deadlines = [20.0 + number * 0.1 for number in range(31)]
+        cell, calls = await queued(place, place.node.ref(Busy, "b"), deadlines)
         assert cell.queue is not None
         now = cell.queue[-1][5] - 3.0  # the last message has three seconds, the first none
         shed(cell, now - 5 * LOOK, 0.0)
@@ -413,8 +413,8 @@ async def test_a_queue_that_is_too_long_loses_what_has_least_time_left() -> None
 
 async def test_a_queue_that_moves_loses_nothing() -> None:
     async with a_place(LOCAL) as place:
-        limits = [20.0 + number * 0.1 for number in range(31)]
-        cell, calls = await queued(place, place.node.ref(Busy, "b"), limits)
+        deadlines = [20.0 + number * 0.1 for number in range(31)]
+        cell, calls = await queued(place, place.node.ref(Busy, "b"), deadlines)
         assert cell.queue is not None
         now = cell.queue[-1][5] - 3.0
         shed(cell, now - 2 * LOOK, 0.0)
