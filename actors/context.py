@@ -64,7 +64,7 @@ class Activation(Protocol):
 class ActivationProvider(Protocol):
     """Provides an `Activation` on demand, because many actors never use their context. The runtime's cell is one."""
 
-    def door(self) -> Activation:
+    def create_context(self) -> Activation:
         """Return the object that implements the context's operations."""
         ...
 
@@ -84,7 +84,7 @@ class Context:
 
     @property
     def _activation(self) -> Activation:
-        return self._provider.door()
+        return self._provider.create_context()
 
     @property
     def key(self) -> Any:

@@ -106,7 +106,7 @@ RULES = (
         "",
         r"message\.function|runner|swap|moved|set_turn|context|coroutine|running",
     ),
-    _rule("runtime/activation/cell.py", "turn", r"^(_turn|_over|_make)$"),
+    _rule("runtime/activation/cell.py", "turn", r"^(_turn|_end_inline|_make)$"),
     _rule("runtime/activation/cell.py", "mailbox"),
     _rule("runtime/activation/mailbox.py", "mailbox"),
     _rule("runtime/activation/runner.py", "turn"),

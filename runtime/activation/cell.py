@@ -33,9 +33,9 @@ from ..flow.in_flight import LIGHT, Account, Weighed
 from .context import ActivationContext
 from .envelope import Envelope
 from .handler_tasks import tasks_by_cell
-from .mailbox import Mailbox, lighten
+from .mailbox import Mailbox, uncharge
 from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
-from .ownership import FENCED, NOWHERE, PASSING
+from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
 from .runner import DONE, RUNNING, Runner, Suspended, swap_task
 from .streams import serve_stream
 
@@ -86,13 +86,13 @@ class Cell(Mailbox):
         "last_used",
         "not_before",
         "number",
+        "partition",
         "pause",
         "remembered",
         "retiring",
         "side",
         "since",
         "spawn_state",
-        "tenure",
         "timers",
         "turn",
     )
@@ -127,7 +127,7 @@ class Cell(Mailbox):
         self.last_used = monotonic()
         self.backlog: QueueDelay | None = None
         """Queue delay measurements, kept while the mailbox is overloaded; see `shed`."""
-        self.tenure = NOWHERE
+        self.partition = NOT_ADMITTED
         """The partition that counts this activation, or `UNCOUNTED`, or `NOT_ADMITTED`; see `ownership`."""
 
     # ---- turns -------------------------------------------------------------------------------
@@ -186,7 +186,7 @@ class Cell(Mailbox):
         except BaseException as error:
             if self.actor is None:
                 refusal = host.start_failed(self, error)
-                self._over(runner)
+                self._end_inline(runner)
                 raise refusal(envelope) from error
             classified = classify_error(self, message, error)
             has_run = classified is error
@@ -194,7 +194,7 @@ class Cell(Mailbox):
                 runner.renew()
             if blame(error, is_asked=True, has_run=has_run, failures=self.kind.actor.failures) & Blame.SUPERVISOR:
                 host.failed(self, error, envelope)
-            self._over(runner)
+            self._end_inline(runner)
             if not has_run:
                 raise classified from None
             raise
@@ -210,7 +210,7 @@ class Cell(Mailbox):
             runner.give(partial(self._drain, Suspended(runner, yielded)))
             return SUSPENDED
         value = runner.value
-        self.task = self.current = runner.value = None  # `_over`, inlined
+        self.task = self.current = runner.value = None  # `_end_inline`, inlined
         if len(runner.context) > 1:
             runners.discard(runner)
         else:
@@ -252,10 +252,10 @@ class Cell(Mailbox):
             self.kind.can_start_inline
             and self.spawn_state is None
             and not self.not_before
-            and (self.tenure != NOWHERE or self.host.ownership.enter(self))
+            and (self.partition != NOT_ADMITTED or self.host.ownership.enter(self))
         )
 
-    def _over(self, runner: Runner) -> None:
+    def _end_inline(self, runner: Runner) -> None:
         """Clean up after an inline turn that finished without suspending."""
         self.task = None
         self.current = None
@@ -358,7 +358,7 @@ class Cell(Mailbox):
     def _next_epoch(self) -> int:
         return self.host.next_epoch(self.epoch >> 32)
 
-    def door(self) -> ActivationContext:
+    def create_context(self) -> ActivationContext:
         """Create the object that implements the actor's `Context`."""
         return ActivationContext(self)
 
@@ -464,7 +464,7 @@ class Cell(Mailbox):
                     if handle_error(self, envelope, error):
                         return
                 else:
-                    if message.only_computes and mailbox and await self._go_on(envelope, mailbox, slice_end):
+                    if message.only_computes and mailbox and await self._run_batch(envelope, mailbox, slice_end):
                         return
             elif not message.is_plain and message.options.read_only:
                 self.start_side_turn(envelope)
@@ -479,7 +479,7 @@ class Cell(Mailbox):
             if self.charged is not None:
                 self.uncharge_current()
 
-    async def _go_on(self, last: Envelope, mailbox: deque[Envelope], slice_end: float) -> bool:
+    async def _run_batch(self, last: Envelope, mailbox: deque[Envelope], slice_end: float) -> bool:
         """Run the following calls of the same compute-only handler as one batch.
 
         Such turns are short and never suspend, and only the operators of their values could observe them. So they are
@@ -522,7 +522,7 @@ class Cell(Mailbox):
         """Take a large message off its peer's account when its turn has ended."""
         if self.charged is not None:
             envelope, self.charged = self.charged, None
-            lighten(envelope)
+            uncharge(envelope)
 
     async def _turn(self, running: Awaitable[Any], envelope: Envelope) -> bool:
         """Run one turn to its end; return whether the actor has failed."""
@@ -581,7 +581,7 @@ class Cell(Mailbox):
         self.side[turn] = (envelope, task, monotonic(), holds)
         if (charged := self.charged) is not None:  # None if the message is small or was never queued
             self.charged = None
-            task.add_done_callback(lambda _: lighten(charged))
+            task.add_done_callback(lambda _: uncharge(charged))
 
     async def _side_turn(self, envelope: Envelope, turn: int) -> None:
         sink, number = envelope[3], envelope[4]
@@ -635,7 +635,7 @@ class Cell(Mailbox):
 
         A final reason replaces a reason that allows a restart.
         """
-        if self.is_going or (self.retiring is not None and reason in PASSING):
+        if self.is_going or (self.retiring is not None and reason in RESTARTABLE_REASONS):
             return
         self.retiring = reason
         self._wake()
@@ -655,7 +655,7 @@ class Cell(Mailbox):
         """Whether the activation is ending permanently, with no restart in this cell."""
         if self.spawn_state is None:
             return self.retiring not in (None, "failed")
-        return self.retiring is not None and (self.spawn_state.is_over or self.retiring not in PASSING)
+        return self.retiring is not None and (self.spawn_state.is_over or self.retiring not in RESTARTABLE_REASONS)
 
     def revive_at(self, when: float) -> None:
         """Restart the actor at the monotonic time `when`, without waiting for a message."""

@@ -11,7 +11,7 @@ from ...actors.reminders import At, Every
 from ...actors.turn import SINK, current_turn
 from .envelope import ClientSink
 from .idempotency import Remembered
-from .ownership import check_run
+from .ownership import check_not_fenced
 from .timers import start_timer
 
 if TYPE_CHECKING:
@@ -98,12 +98,12 @@ class ActivationContext:
 
     async def watch(self, ref: Any) -> None:
         """Call this actor's `on_terminated` when the actor of `ref` ends."""
-        check_run(self._cell)
+        check_not_fenced(self._cell)
         await self._cell.host.lifecycle.watch_for(self._cell, ref)
 
     def timer(self, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]) -> Timer:
         """Start a timer that tells this actor one of its own messages."""
-        check_run(self._cell)
+        check_not_fenced(self._cell)
         if (transaction := open_transaction()) is not None:
             return transaction.timer(self._cell, first, every, method, args)
         return start_timer(self._cell, first, every, method, args)
@@ -133,9 +133,9 @@ class ActivationContext:
         Raises:
             Unreachable: If the activation was fenced, or the node has lost its lease.
         """
-        check_run(self._cell)
+        check_not_fenced(self._cell)
         await self._cell.host.lease_watch.permit()
-        check_run(self._cell)
+        check_not_fenced(self._cell)
 
 
 def open_transaction() -> Transaction | None:

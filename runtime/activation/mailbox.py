@@ -61,7 +61,7 @@ class Mailbox:
 
     def accept(self, envelope: Envelope) -> None:
         """Queue a message regardless of the bound, and start draining."""
-        burden(envelope)
+        charge(envelope)
         queue = self.queue
         if queue is None:
             queue = self.queue = deque()
@@ -188,7 +188,7 @@ class Mailbox:
         if queue:
             queue.clear()  # a running drain still holds a reference to this deque
         for envelope in rest:
-            lighten(envelope)
+            uncharge(envelope)
             if self.deferred:
                 self.owe(self.deferred.popleft(), self.kind.any_message)
             self._refuse(envelope, make)
@@ -211,7 +211,7 @@ class Mailbox:
         parked, self.parked = self.parked, None
         rest = list(queue or ())
         for envelope in rest:
-            lighten(envelope)
+            uncharge(envelope)
         for envelope, accepted in parked or ():
             if accepted is not None:
                 if accepted.done():
@@ -221,14 +221,14 @@ class Mailbox:
         return rest
 
 
-def burden(envelope: Envelope) -> None:
+def charge(envelope: Envelope) -> None:
     """Charge a queued message to its peer's in-flight account."""
     chain = envelope[6]
     if type(chain) is Weighed:
         chain.account.add(chain.weight)
 
 
-def lighten(envelope: Envelope) -> None:
+def uncharge(envelope: Envelope) -> None:
     """Take a message that has left the queue off its peer's in-flight account."""
     chain = envelope[6]
     if type(chain) is Weighed:

@@ -21,7 +21,7 @@ from ...actors.messages import Message
 from ..flow.queue_delay import LONG, QueueDelay
 from ..flow.refusals import crowded_out, mailbox_full
 from .envelope import Envelope, Sink
-from .mailbox import lighten
+from .mailbox import uncharge
 from .ownership import FENCED
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def cancel_call(cell: Cell, sink: Sink, number: int, expired: bool) -> bool:
         if envelope[3] == sink and envelope[4] == number:
             assert cell.queue is not None
             del cell.queue[place]
-            lighten(envelope)
+            uncharge(envelope)
             cell.room()
             if expired:
                 expire(cell, envelope)
@@ -170,7 +170,7 @@ def shed(cell: Cell, now: float, away: float) -> None:
     backlog.look(now, cell.number, left, away)
     while queue and backlog.drops(queue[0][5] - now, left, len(queue)):
         envelope = queue.popleft()
-        lighten(envelope)
+        uncharge(envelope)
         cell.room()
         if (sink := envelope[3]) is not None:
             sink.fail(envelope[4], crowded_out(cell.name, envelope[0].name, cell.host.node_id, len(queue)))

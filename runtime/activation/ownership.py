@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from .host import Host
     from .kinds import Kind, Kinds
 
-NOWHERE: Final = -2
+NOT_ADMITTED: Final = -2
 """`Cell.partition` before an activation is admitted, and after it has ended."""
 UNCOUNTED: Final = -1
 """`Cell.partition` of an activation that is counted in bulk, or whose class has no partitions."""
@@ -48,7 +48,7 @@ _ALL: Final = (1 << PARTITIONS) - 1
 _NUMBERS: Final = tuple(range(PARTITIONS))
 """Shared int objects for the partitions, which saves one allocation per activation."""
 
-PASSING = frozenset({"ended", "failed", "restarting"})
+RESTARTABLE_REASONS = frozenset({"ended", "failed", "restarting"})
 """Stop reasons after which the supervisor may restart a spawned actor."""
 
 
@@ -70,7 +70,7 @@ class Ownership:
         self._left: list[tuple[Share, int]] = []
         self._ended: list[Share] = []
         """The shares whose bulk count is released once all output is written."""
-        self.unsaid = 0
+        self.links_with_unsent_replies = 0
         """The number of links on which replies wait for a connection."""
 
     # ---- activations -----------------------------------------------------------------------------
@@ -82,7 +82,7 @@ class Ownership:
                 self._refuse(cell)
                 if cell.spawn_state is None:
                     return False
-        elif cell.spawn_state is not None or cell.tenure != NOWHERE or self.enter(cell):
+        elif cell.spawn_state is not None or cell.partition != NOT_ADMITTED or self.enter(cell):
             return True
         self._paused[cell] = None
         return False
@@ -95,7 +95,7 @@ class Ownership:
             return True
         owners = self._kinds.owners(kind)
         if kind.group is None and owners:
-            cell.tenure = UNCOUNTED
+            cell.partition = UNCOUNTED
             return True
         if share is None and (share := self._share(kind)) is None:
             return False
@@ -116,7 +116,7 @@ class Ownership:
             if share.leave(partition):
                 self.emptied()
         # The epoch uses the admitting view: the actor may start under a later one, while the next owner waits for it.
-        cell.tenure, cell.epoch = _NUMBERS[partition], number << 32
+        cell.partition, cell.epoch = _NUMBERS[partition], number << 32
         return True
 
     def _enter_all(self, cell: Cell, share: Share) -> bool:
@@ -124,12 +124,12 @@ class Ownership:
         number = share.number
         if share.open != _ALL or share.number != number:
             return False
-        cell.tenure, cell.epoch = UNCOUNTED, number << 32
+        cell.partition, cell.epoch = UNCOUNTED, number << 32
         return True
 
     def leave(self, cell: Cell) -> None:
         """Release an ended activation's count, once its output is written."""
-        partition, cell.tenure = cell.tenure, NOWHERE
+        partition, cell.partition = cell.partition, NOT_ADMITTED
         self._paused.pop(cell, None)
         if partition >= 0:
             share = cell.kind.share
@@ -141,7 +141,7 @@ class Ownership:
     def _release_counts(self) -> None:
         if self._lease_watch.is_waiting and self._lease_watch.hold(self):
             return  # their output may still be buffered in a link
-        if self.unsaid:
+        if self.links_with_unsent_replies:
             self._lease_watch.loop.call_later(UNSENT_POLL_INTERVAL, self._release_counts)
             return
         left, self._left = self._left, []
@@ -172,7 +172,7 @@ class Ownership:
         owners = self._kinds.owners(kind)
         if kind.group is None or not owners:
             return bool(owners)
-        partition = cell.tenure if cell.tenure >= 0 else partition_of(key_hash(kind.name, cell.key))
+        partition = cell.partition if cell.partition >= 0 else partition_of(key_hash(kind.name, cell.key))
         return owners[partition] == self._node_id
 
     def view_changed(self) -> None:
@@ -186,8 +186,8 @@ class Ownership:
         share = kind.share
         assert share is not None, "a class that is counted in bulk has a share"
         for cell in kind.cells.values():
-            if cell.tenure == UNCOUNTED:
-                cell.tenure = partition = _NUMBERS[partition_of(key_hash(kind.name, cell.key))]
+            if cell.partition == UNCOUNTED:
+                cell.partition = partition = _NUMBERS[partition_of(key_hash(kind.name, cell.key))]
                 share.running[partition] += 1
         kind.is_bulk_counted = False
         if not self._left and not self._ended:
@@ -257,7 +257,7 @@ def _count(share: Share, by: int) -> None:
         running[partition] += by
 
 
-def check_run(cell: Cell) -> None:
+def check_not_fenced(cell: Cell) -> None:
     """Check that an activation may still cause effects.
 
     Raises:

@@ -159,7 +159,7 @@ class DurableCell(Cell):
         self._operation = int.from_bytes(os.urandom(10), "big") << 48
         return self._ver
 
-    def door(self) -> DurableContext:
+    def create_context(self) -> DurableContext:
         """Create the object that implements the actor's `Context`."""
         return DurableContext(self)
 
@@ -272,7 +272,7 @@ class DurableCell(Cell):
         self.transaction = None
         self.reminders.arm_again()
         value, runner.value = runner.value, None
-        self._over(runner)
+        self._end_inline(runner)
         return value
 
     async def _run_handler(self, envelope: Envelope) -> Any:

@@ -383,14 +383,14 @@ class Outbound:
             return
         if not self._kept:
             self.loop.call_later(ANSWERS_KEPT, self._drop_kept)
-            self.incoming.host.ownership.unsaid += 1
+            self.incoming.host.ownership.links_with_unsent_replies += 1
             self.connect_soon()
         self._kept.append((member.incarnation, number, frame, buffers))
 
     def _drop_kept(self) -> None:
         if self._kept:
             self._kept = []
-            self.incoming.host.ownership.unsaid -= 1
+            self.incoming.host.ownership.links_with_unsent_replies -= 1
 
     def _send_kept(self) -> None:
         kept = self._kept

@@ -14,7 +14,7 @@ from ringcast.errors import NOT_SENT, ActorStopped, CallError, Unreachable
 
 from ...actors.ref import display
 from ..activation.envelope import Envelope
-from ..activation.mailbox import burden, lighten
+from ..activation.mailbox import charge, uncharge
 from ..links.link import Link
 from ..routing.deadlines import NO_NODE
 
@@ -57,7 +57,7 @@ class Locator:
         if self._registry.locations.is_over(kind.name, key):
             self._routes.incoming.place(link, kind, key, envelope, hops, once)
             return
-        burden(envelope)
+        charge(envelope)
         waiting = self._held.get((kind.name, key))
         if waiting is not None:
             waiting.append((link, envelope, hops, once))
@@ -73,7 +73,7 @@ class Locator:
                 await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has left
                 host, _ = await self._registry.find(kind.name, key)
         for link, envelope, hops, once in self._held.pop((kind.name, key)):
-            lighten(envelope)
+            uncharge(envelope)
             self._send_on(link, kind, key, envelope, hops, once, None if host is None else host[0])
 
     def _send_on(

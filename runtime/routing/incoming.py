@@ -20,7 +20,7 @@ from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
-from ..activation.mailbox import burden, lighten
+from ..activation.mailbox import charge, uncharge
 from ..activation.streams import StreamDeadline
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
@@ -216,12 +216,12 @@ class Incoming:
             if cell is None and not is_spawned(key) and kinds.owner_or_none(kind, key) != self.node_id:
                 is_early = version > self._routes.view_number or (version >= 0 and kinds.is_coming(kind))
                 if is_early and hops < wire.MAX_HOPS:
-                    burden(envelope)
+                    charge(envelope)
 
                     def again(waited: asyncio.Task[None]) -> None:
                         if not waited.cancelled():
                             waited.exception()  # the node has stopped; `_place` reports that
-                        lighten(envelope)
+                        uncharge(envelope)
                         self._place(link, kind, key, envelope, -1, hops, once)  # -1: do not wait again
 
                     # Other members may learn of a joining node before it has its first view.
@@ -256,7 +256,7 @@ class Incoming:
         elif link.account.is_held:
             cell.accept_lent(admitted, link)
         else:
-            burden(admitted)
+            charge(admitted)
             cell.accept_remote(admitted, link)
 
     def _accept_own(self, cell: Cell, envelope: Envelope) -> None:

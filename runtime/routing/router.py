@@ -34,7 +34,7 @@ from ...actors.turn import CHAIN, DEADLINE, TRACE, ChainEntry, Turn, new_chain, 
 from ..activation.cell import NOT_NOW, SUSPENDED
 from ..activation.context import open_transaction
 from ..activation.envelope import Envelope
-from ..activation.ownership import check_run
+from ..activation.ownership import check_not_fenced
 from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
@@ -249,7 +249,7 @@ class Router:
         trace: str | None = None
         if turn is not None:
             cell: Cell = turn[0]
-            check_run(cell)
+            check_not_fenced(cell)
             trace = self.trace_of(turn)
             if options is None or not options.detached:
                 chain = (*turn[2][CHAIN], (cell.kind.name, cell.key, cell.epoch, turn[1]))
@@ -388,7 +388,7 @@ class Router:
         limit = own or self.ask_timeout
         trace = None
         if turn is not None:
-            check_run(turn[0])
+            check_not_fenced(turn[0])
             trace = self.trace_of(turn)
             if saved is None and not (options and options.detached):
                 limit = max(min(limit, turn[2][DEADLINE] - now), 0.0)

@@ -27,7 +27,7 @@ from ringcast.errors import CallError
 from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
-from ..activation.ownership import PASSING
+from ..activation.ownership import RESTARTABLE_REASONS
 from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
@@ -364,7 +364,7 @@ class SupervisorSide:
         is_kept = (
             parent.spawn_state is not None
             and not parent.spawn_state.is_over
-            and reason in PASSING
+            and reason in RESTARTABLE_REASONS
             and issubclass(parent.kind.actor.cls, Supervisor)
         )
         closed = self._host.loop.create_future()

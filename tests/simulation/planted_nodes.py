@@ -90,7 +90,7 @@ def unlocked_partition(patch: Patch) -> None:
             return False
         number = share.number
         share.running[partition] += 1
-        cell.tenure, cell.epoch = partition, number << 32
+        cell.partition, cell.epoch = partition, number << 32
         return True
 
     patch.setattr(Ownership, "enter", look_and_count)

@@ -14,7 +14,7 @@ from ringcast import NOT_SENT, Actor, ConfigError, Node, NodeConfig, Seeds, Unre
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.partitions.table import PARTITIONS, Share
 from ringcast.runtime.activation.kinds import Kind
-from ringcast.runtime.activation.ownership import NOWHERE, UNCOUNTED
+from ringcast.runtime.activation.ownership import NOT_ADMITTED, UNCOUNTED
 from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
 
 ALL = (1 << PARTITIONS) - 1
@@ -87,13 +87,13 @@ async def test_activations_of_an_only_host_are_counted_by_a_pledge_and_one_by_on
         kind, share = kind_of(one)
         assert kind.is_bulk_counted
         assert set(share.running) == {1}
-        assert {cell.tenure for cell in kind.cells.values()} == {UNCOUNTED}
+        assert {cell.partition for cell in kind.cells.values()} == {UNCOUNTED}
         async with Node(cluster=one.cluster, discovery=[Seeds([one.address])], config=cluster_config()) as two:
             await one.wait_for_members(2, 5)
             await eventually(lambda: share.draining == 0 and share.open != ALL)
             assert not kind.is_bulk_counted
             mine = Counter(partition(key) for key in range(50) if share.open >> partition(key) & 1)
-            assert Counter(cell.tenure for cell in kind.cells.values()) == mine
+            assert Counter(cell.partition for cell in kind.cells.values()) == mine
             assert {p: count for p, count in enumerate(share.running) if count} == mine
             assert await asyncio.gather(*[ref.hello() for ref in refs]) == ["hello"] * 50
             assert len(kind_of(two)[0].cells) == 50 - mine.total()
@@ -109,11 +109,11 @@ async def test_one_that_goes_is_counted_out(here: Place) -> None:
     assert partition("g") != 0
     await guest.hello()
     (cell,) = kind.cells.values()
-    assert cell.tenure == partition("g")
+    assert cell.partition == partition("g")
     assert share.running[partition("g")] == 1
     await node.stop(guest)
     await eventually(lambda: share.running[partition("g")] == 0)
-    assert cell.tenure == NOWHERE
+    assert cell.partition == NOT_ADMITTED
     share.open = ALL
 
 
