@@ -1,0 +1,137 @@
+"""`Topic` and `Inbox`: the public interface of publish and subscribe."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, Generic, Literal, NoReturn, Self, TypeAlias, TypeVar, cast, get_args, overload
+
+from .shared import SharedAccess, checked_name
+
+T = TypeVar("T")
+
+WhenFull: TypeAlias = Literal["drop", "wait", "end"]
+
+
+class Inbox(ABC, Generic[T]):
+    """One subscription to a topic. Enter it with ``async with``, and read it with ``async for``.
+
+    Attributes:
+        missed: The number of messages that this subscriber is known to have missed.
+        on_missed: A plain function that is called with each increase of `missed`, or None.
+    """
+
+    missed: int = 0
+    on_missed: Callable[[int], object] | None = None
+
+    @abstractmethod
+    async def __aenter__(self) -> Self:
+        """Subscribe. Every message that is published after this returns is sent to the inbox."""
+
+    @abstractmethod
+    async def __aexit__(self, *error: object) -> None:
+        """Unsubscribe."""
+
+    def __aiter__(self) -> Self:
+        """Return the inbox itself."""
+        return self
+
+    @abstractmethod
+    async def __anext__(self) -> T:
+        """Wait for the next message. On a kept topic, this also marks the previous message as done."""
+
+
+class Topic(ABC, Generic[T]):
+    """A named channel that delivers each message to all of its subscribers. Get one from `Node.topic`.
+
+    Attributes:
+        name: The topic's cluster-wide name.
+        type: The type of its messages.
+        keep: The seconds for which messages are stored, or None if they are not.
+    """
+
+    def __init__(self, name: str, of: Any, keep: float | None) -> None:
+        """Describe the topic; this sends nothing."""
+        self.name, self.type, self.keep = name, of, keep
+
+    @abstractmethod
+    async def publish(self, message: T, *, key: Any = None) -> None:
+        """Send a copy of `message` to every subscriber. On a kept topic, return once it is stored.
+
+        Args:
+            message: A value of the topic's type.
+            key: On a kept topic, messages with the same key stay in order. Other topics keep each publisher's order.
+
+        Raises:
+            TypeError: If `message` is not of the topic's type. Nothing is sent.
+            CodecError: If `message` cannot be encoded. Nothing is sent.
+            MailboxFull: If a subscriber with ``when_full="wait"`` has no room within the time limit.
+        """
+
+    def subscribe(self, *, buffer: int = 1000, when_full: WhenFull = "drop", cursor: str | None = None) -> Inbox[T]:
+        """Return an inbox, which receives messages for the length of an ``async with`` block.
+
+        Args:
+            buffer: The number of unread messages that the inbox holds.
+            when_full: What happens beyond that. ``"drop"`` discards the oldest message and counts it in
+                `Inbox.missed`. ``"wait"`` makes publishers wait. ``"end"`` ends the subscription with `MailboxFull`.
+            cursor: On a kept topic, the name of a stored position to continue from. Subscribers with the same cursor
+                share its messages.
+
+        Raises:
+            ValueError: If an option is invalid.
+        """
+        if type(buffer) is not int or buffer < 1:
+            raise ValueError(f"buffer={buffer!r:.100}: it takes a whole number of messages, at least 1")
+        if when_full not in get_args(WhenFull):
+            raise ValueError(f'when_full={when_full!r:.100}: it takes "drop", "wait" or "end"')
+        return self._subscribe(buffer, when_full, None if cursor is None else checked_name("cursor", cursor))
+
+    @abstractmethod
+    def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
+        """Create an inbox from validated options."""
+
+    def __reduce__(self) -> NoReturn:
+        """Raise `TypeError`: a topic is bound to its node."""
+        raise TypeError(f"a topic cannot be sent; send its name, and call `topic({self.name!r}, …)` there")
+
+    def __repr__(self) -> str:
+        """Show the name and the type."""
+        return f"<Topic {self.name!r} of {getattr(self.type, '__name__', self.type)}>"
+
+
+class TopicAccess(SharedAccess):
+    """Provides `topic` to nodes, contexts and clients."""
+
+    __slots__ = ()
+
+    @overload
+    def topic(self, name: str, of: type[T], *, keep: float | None = None, expose: bool = False) -> Topic[T]: ...
+    @overload
+    def topic(self, name: str, of: object = ..., *, keep: float | None = None, expose: bool = False) -> Topic[Any]: ...
+    def topic(self, name: str, of: object = object, *, keep: float | None = None, expose: bool = False) -> Topic[Any]:
+        """Return the topic of this name. A topic begins with its first use.
+
+        Example::
+
+            payments = node.topic("payments", Payment)
+            async with payments.subscribe() as inbox:
+                await payments.publish(Payment("ann", 250))
+                print(await anext(inbox))
+
+        Args:
+            name: The cluster-wide name.
+            of: The type of the messages: a class or a union of classes.
+            keep: Seconds for which the store keeps each message. By default, messages are not stored.
+            expose: Whether clients may publish and subscribe, as far as their credentials allow.
+
+        Raises:
+            TypeError: If `name` is not a string, or `of` is not a type.
+            ValueError: If an option is invalid.
+        """
+        if keep is not None and not (type(keep) in (int, float) and 0 < keep < math.inf):
+            raise ValueError(f"keep={keep!r}: it takes seconds greater than 0, or None")
+        if not isinstance(expose, bool):
+            raise ValueError(f"expose={expose!r}: it takes True or False")
+        return cast("Topic[Any]", self._open("topic", checked_name("topic", name), of, keep, expose))

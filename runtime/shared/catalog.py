@@ -1,0 +1,40 @@
+"""Where the built-in actor classes, services and handles are defined. Each is imported on first use.
+
+Peers name actor classes and services, so only what these tables list can be imported at a peer's request.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from typing import Any
+
+ACTORS: dict[str, str] = {}
+"""Built-in actor classes by their ``name=``, which starts with ``ringcast:``. Stored rows depend on it."""
+
+SERVICES: dict[str, str] = {}
+"""Subclasses of `Service` by their `name`."""
+
+HANDLES: dict[str, str] = {}
+"""What `SharedAccess._open` creates. Each is called with the node's `Shared` and the caller's arguments.
+
+``kept_topic`` is called with the name, type and `keep` of a topic, and returns a `Topic`.
+"""
+
+
+@functools.cache
+def load(place: str) -> Any:
+    """Import and return the object at ``module:name`` in this package."""
+    module, _, name = place.partition(":")
+    return getattr(importlib.import_module(f".{module}", __package__), name)
+
+
+def built_in_class(name: str) -> Any:
+    """Return the built-in actor class of this wire name, or None."""
+    return load(ACTORS[name]) if name in ACTORS else None
+
+
+def load_all() -> None:
+    """Import everything that the tables list."""
+    for place in (*ACTORS.values(), *SERVICES.values(), *HANDLES.values()):
+        load(place)

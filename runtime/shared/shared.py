@@ -1,0 +1,164 @@
+"""`Shared`: what locks, topics, queues and dicts use of their node.
+
+A shared object consists of up to three pieces, all listed in `catalog` and imported on first use:
+
+* A *handle* is what the application holds. It keeps the `Shared`, so it works in every run of its node.
+* A *built-in actor* owns a name. It is an ordinary keyed actor, durable or not, whose class is named ``ringcast:…``.
+  Members host these classes regardless of ``hosts=``; see `Groups`.
+* A `Service` holds one node's state for all objects of a kind, follows views, and answers other nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+
+from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
+
+from ...discovery.partitions.groups import SHARED
+from .catalog import HANDLES, SERVICES, built_in_class, load
+
+if TYPE_CHECKING:
+    from ...actors.actor import Actor
+    from ...discovery.member import Member, View
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..durable.node_store import NodeStore
+    from ..routing.node_calls import NodeCalls, Verb
+    from ..routing.router import Router
+
+A = TypeVar("A")
+S = TypeVar("S", bound="Service")
+
+
+class Service:
+    """One node's state for a kind of shared object, for one run of the node."""
+
+    name: ClassVar[str]
+    """The service's name in the catalog, on the wire and in snapshots."""
+
+    def __init__(self, shared: Shared) -> None:
+        """Start with no verbs."""
+        self.shared = shared
+        self.host = shared.host
+        self.verbs: Mapping[str, Verb] = {}
+        """The functions that other members may run through `Shared.call`."""
+
+    def view_changed(self, view: View) -> None:
+        """React to a new view, after routes and actors have."""
+
+    def fenced(self) -> None:
+        """React to this node being declared lost. It rejoins as a new incarnation."""
+
+    async def leave(self) -> None:
+        """Finish up while the leaving node can still reach the others. Cancelled after `drain_timeout`."""
+
+    def stop(self, why: str) -> None:
+        """Fail everything that still waits, because the node has stopped."""
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return one row of plain values for each object in use on this node, without sending anything."""
+        return []
+
+
+class Shared:
+    """A node's shared objects. One instance serves all runs of the node."""
+
+    def __init__(self) -> None:
+        """Start detached; `attach` must be called before use."""
+        self.exposed: dict[str, Any] = {}
+        """The topics that this node has opened to clients, by name."""
+        self._services: dict[str, Service] = {}
+
+    def attach(self, host: Host, router: Router, system: NodeCalls, store: NodeStore) -> None:
+        """Use the parts of a new run of the node."""
+        self.host, self.router, self.system, self.store = host, router, system, store
+        self._services = {}
+        host.shared, host.kinds.built_in_class = self, built_in_class
+        system.verbs["shared"] = self._answer
+
+    def open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        """Create the handle that the catalog lists as `what`."""
+        return load(HANDLES[what])(self, *args, **options)
+
+    def ref(self, cls: type[A], key: Any) -> A:
+        """Return the ref of a built-in keyed actor."""
+        return cast(A, self.host.kinds.ref(cls, key))
+
+    def service(self, cls: type[S]) -> S:
+        """Return this run's instance of a service, creating it on first use."""
+        found = self._services.get(cls.name)
+        if found is None:
+            found = self._services[cls.name] = cls(self)
+        return cast(S, found)
+
+    @property
+    def members(self) -> list[Member]:
+        """The members that can use shared objects: all except limited nodes and those of release 0.1."""
+        return [member for member in self.host.kinds.members.values() if SHARED in member.features]
+
+    def require_member(self, what: str) -> Member:
+        """Return this node's member record. `what` names the object in use, for errors.
+
+        Raises:
+            NodeStopped: If the node is not running.
+            NotAllowed: If the node cannot use shared objects.
+        """
+        node = self.host.node_id
+        if self.router.stopped is not None:
+            raise NodeStopped(f"{what}: {self.router.stopped}", certainty=NOT_SENT, node=node)
+        me = self.host.kinds.members[node]
+        if SHARED not in me.features:
+            raise NotAllowed(
+                f"{what}: node {node} cannot use it, because its credential is limited or it has the maximum number "
+                f"of labels; call an actor on another node that uses it"
+            )
+        return me
+
+    async def call(self, node: str, service: type[Service], verb: str, *args: Any) -> Any:
+        """Run a verb of a service on a member, which may be this node; see `NodeCalls.call`."""
+        return await self.system.call(node, "shared", service.name, verb, *args)
+
+    async def _answer(self, service: str, verb: str, *args: Any) -> Any:
+        run = self.service(load(SERVICES[service])).verbs.get(verb) if service in SERVICES else None
+        if run is None:
+            raise CallError(f"node {self.host.node_id} knows no verb {service!r:.50} {verb!r:.50}", certainty=NOT_SENT)
+        return await run(*args)
+
+    def snapshot(self) -> dict[str, list[dict[str, Any]]]:
+        """Return the rows of each service in use, such as ``locks`` and ``topics``."""
+        return {name: service.snapshot() for name, service in self._services.items()}
+
+    def view_changed(self, view: View) -> None:
+        """Pass a new view to the services."""
+        for service in list(self._services.values()):
+            service.view_changed(view)
+
+    def fenced(self) -> None:
+        """Tell the services that this node was declared lost."""
+        for service in list(self._services.values()):
+            service.fenced()
+
+    async def leave(self, patience: float) -> None:
+        """Give the services `patience` seconds to finish up."""
+        if self._services:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(patience):
+                    await asyncio.gather(*(service.leave() for service in self._services.values()))
+
+    def stop(self, why: str) -> None:
+        """Tell the services that the node has stopped."""
+        for service in list(self._services.values()):
+            service.stop(why)
+
+
+def cell_of(actor: Actor) -> Cell:
+    """Return the cell of a running actor."""
+    return cast("Cell", actor.context._provider)
+
+
+def shared_of(actor: Actor) -> Shared:
+    """Return the `Shared` of the node on which an actor runs."""
+    return cast(Shared, cell_of(actor).host.shared)
