@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, c
 from .placement import Placement
 from .props import Props
 from .reminders import At, Every
+from .shared import SharedAccess
 from .supervision import PERMANENT, Restart
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ class Activation(Protocol):
     @property
     def caller(self) -> Identity | None: ...  # noqa: D102
     def ref(self, cls: type[Any], key: Any) -> Any: ...  # noqa: D102
+    def open(self, what: str, /, *args: Any, **options: Any) -> Any: ...  # noqa: D102
     async def spawn(self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None) -> Any: ...  # noqa: D102
     async def stop(self, ref: Any) -> None: ...  # noqa: D102
     async def watch(self, ref: Any) -> None: ...  # noqa: D102
@@ -69,7 +71,7 @@ class ActivationProvider(Protocol):
         ...
 
 
-class Context:
+class Context(SharedAccess):
     """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
     __slots__ = ("_provider",)
@@ -85,6 +87,9 @@ class Context:
     @property
     def _activation(self) -> Activation:
         return self._provider.create_context()
+
+    def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        return self._activation.open(what, *args, **options)
 
     @property
     def key(self) -> Any:

@@ -24,6 +24,7 @@ from ringcast.values import dataclass
 from ..security.signed_id import is_own_id
 
 __all__ = [
+    "FEATURE",
     "KEY_BYTES",
     "Event",
     "Identity",
@@ -38,6 +39,9 @@ __all__ = [
     "ViewChanged",
     "store_of",
 ]
+
+FEATURE = "ringcast:"
+"""The prefix under which features travel as labels, which nodes of release 0.1 pass on unchanged."""
 
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""
@@ -63,6 +67,7 @@ class Member:
         key: Fingerprint of the node's TLS public key, `KEY_BYTES` long; empty without TLS.
         has_record: Whether the node persists its votes, and so may vote again after a restart.
         store: Id of the store for the node's durable actors; empty until the node has opened a store.
+        features: What the node's runtime offers to other members. Internal; empty on nodes of release 0.1.
     """
 
     id: str
@@ -75,6 +80,7 @@ class Member:
     key: bytes = b""
     has_record: bool = False
     store: str = ""
+    features: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
 
     def __hash__(self) -> int:
         """Hash by identity: labels are a mapping, and may change."""
@@ -84,6 +90,11 @@ class Member:
     def identity(self) -> Identity:
         """The pair `(id, incarnation)`, which uniquely identifies this run."""
         return self.id, self.incarnation
+
+    @property
+    def wire_labels(self) -> list[tuple[str, str]]:
+        """The labels and features as they are sent, sorted."""
+        return sorted([*self.labels.items(), *((FEATURE + name, value) for name, value in self.features.items())])
 
     @property
     def has_secret(self) -> bool:

@@ -31,6 +31,7 @@ from .member import Event, Member, View
 from .messages.agreement import Charter
 from .messages.codec import ID_BYTES_MAX
 from .messages.effects import Record
+from .messages.fields import LABELS_MAX
 from .options import Callbacks, Setup
 from .partitions.handoff import Open, Shares
 from .partitions.table import Share
@@ -79,6 +80,7 @@ class Membership:
         may_found: bool = True,
         trusts_refusal: bool = True,
         config_digest: str = "",
+        features: Mapping[str, str] | None = None,
     ) -> None:
         """Store the settings; nothing is bound or started yet.
 
@@ -108,6 +110,7 @@ class Membership:
             may_found: Whether this node may found a cluster.
             trusts_refusal: Whether refused connections count as proof of a member's death.
             config_digest: Digest of the settings that must be equal on all members.
+            features: See `Member.features`. Those for which the labels leave no room are omitted.
 
         Raises:
             ConfigError: If the node id is empty or too long.
@@ -123,6 +126,7 @@ class Membership:
             hosts_by_value=hosts_by_value,
             key=trust.key if trust.is_encrypted else b"",
             has_record=archive is not None,
+            features=dict(list((features or {}).items())[: LABELS_MAX - len(labels)]),
         )
         self._trust = trust
         self._seal = Seal(trust.gossip_keys, start_of(self._record.incarnation, os.urandom(START_RANDOM_BYTES)))

@@ -27,7 +27,7 @@ def digest_of(view: View) -> bytes:
     fields = [
         (
             *(member.id, member.address, member.incarnation, member.key),
-            *(sorted(member.labels.items()), sorted(member.hosts), member.hosts_by_value),
+            *(member.wire_labels, sorted(member.hosts), member.hosts_by_value),
             *(member.leaving, member.has_record, member.store),
         )
         for member in view.members

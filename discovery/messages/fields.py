@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import cast
 
 from ..address import split_address
-from ..member import KEY_BYTES, Member
+from ..member import FEATURE, KEY_BYTES, Member
 
 __all__ = [
     "ADDRESS_MAX",
@@ -48,7 +48,7 @@ def pack_member(member: Member) -> list[object]:
     return [
         member.id,
         member.address,
-        dict(sorted(member.labels.items())),
+        dict(member.wire_labels),
         member.incarnation,
         sorted(member.hosts),
         member.hosts_by_value,
@@ -64,10 +64,12 @@ def unpack_member(value: object) -> Member:
     node_id, address, labels, incarnation, hosts, hosts_by_value, leaving, key, has_record, store = array_of(value, 10)
     if not isinstance(labels, dict) or len(cast("dict[object, object]", labels)) > LABELS_MAX:
         raise ValueError("labels are not a map, or too many")
+    pairs = [(text_of(k), text_of(v)) for k, v in cast("dict[object, object]", labels).items()]
     return Member(
         id=node_id_of(node_id),
         address=address_of(address),
-        labels={text_of(k): text_of(v) for k, v in cast("dict[object, object]", labels).items()},
+        labels={k: v for k, v in pairs if not k.startswith(FEATURE)},
+        features={k.removeprefix(FEATURE): v for k, v in pairs if k.startswith(FEATURE)},
         incarnation=number_of(incarnation),
         hosts=frozenset(map(text_of, array_of(hosts, most=HOSTS_MAX))),
         hosts_by_value=flag_of(hosts_by_value),

@@ -9,6 +9,8 @@ matches its labels. Classes sent by value appear in no record. Each belongs to a
 ``@gpu=1``: the members that accept classes by value and have the required labels. All classes of a group use one
 `Share`.
 
+Ringcast's own classes appear in no record either. They form two groups, of the members with the feature `SHARED`.
+
 With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
 
 References:
@@ -27,6 +29,15 @@ from .table import PARTITIONS
 
 BY_VALUE = "@"
 """The name of the by-value group that requires no labels, and the prefix of all other by-value groups."""
+
+BUILT_IN = "ringcast:"
+"""The prefix of the names of ringcast's own actor classes, and the group of those that are not durable."""
+
+BUILT_IN_DURABLE = "ringcast:durable"
+"""The group of the durable ones."""
+
+SHARED, WITH_STORE = "shared", "store"
+"""The feature of members that host built-in classes, and its value if a store was configured for the member."""
 
 Wanted = tuple[tuple[str, str], ...]
 """The labels that a member must carry."""
@@ -96,12 +107,21 @@ class Groups:
         hosts = {name: tuple(ids) for name, ids in found.items()}
         for name, wanted in self._wanted.items():
             hosts[name] = tuple(member.id for member in staying if _takes(member, wanted))
-        return hosts
+        return hosts | _built_in_hosts(staying)
 
     def shares_of(self, view: View, node_id: str) -> dict[str, int]:
         """Return a bitmask of the node's partitions for each class and group in which it owns any."""
         shares = {name: share_of(ids, node_id) for name, ids in self.hosts(view).items() if node_id in ids}
         return {name: bits for name, bits in shares.items() if bits}
+
+
+def _built_in_hosts(members: list[Member]) -> dict[str, tuple[str, ...]]:
+    """Return the hosts of the built-in groups."""
+    able = [member for member in members if SHARED in member.features]
+    able = [member for member in able if member.has_secret] or able  # any other may be a limited node that lies
+    storing = [member for member in able if member.features[SHARED] == WITH_STORE] or able
+    groups = {BUILT_IN: able, BUILT_IN_DURABLE: storing}
+    return {name: tuple(member.id for member in hosts) for name, hosts in groups.items() if hosts}
 
 
 def _takes(member: Member, wanted: Wanted) -> bool:

@@ -79,6 +79,10 @@ class ActivationContext:
         """Return the ref of a keyed actor."""
         return self._cell.host.kinds.ref(cls, key)
 
+    def open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        """Create a handle to a shared object."""
+        return self._cell.host.shared.open(what, *args, **options)
+
     async def spawn(self, props: Any, name: str | None, restart: Any, on: Any) -> Any:
         """Spawn a child of this actor."""
         await self._permit()

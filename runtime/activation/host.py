@@ -44,7 +44,7 @@ from .runner import Runners
 from .streams import Outflow
 
 if TYPE_CHECKING:
-    from .interfaces import Lifecycle, Router
+    from .interfaces import Lifecycle, Router, Shared
 
 DRAIN_POLL_INTERVAL = 0.02
 """Seconds between checks on actors that must empty their mailboxes before the node leaves."""
@@ -71,6 +71,7 @@ class Host:
         self.ownership: Ownership
         self.lease_watch = router.lease_watch
         self.lifecycle: Lifecycle
+        self.shared: Shared
         self.durable_cell: Callable[[Host, Kind, Any], Cell]
         """Creates the cell of a durable actor."""
         self.forward: Callable[[Kind, Any, Envelope, int], None]

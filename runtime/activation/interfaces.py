@@ -149,3 +149,11 @@ class Lifecycle(Protocol):
     def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""
         ...
+
+
+class Shared(Protocol):
+    """The node's locks, topics and other shared objects."""
+
+    def open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        """Create a handle to a shared object."""
+        ...

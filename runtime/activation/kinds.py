@@ -22,7 +22,7 @@ from ...actors.props import require_concrete
 from ...actors.ref import ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
 from ...actors.supervisor import Supervisor
 from ...discovery.member import Member, View
-from ...discovery.partitions.groups import Groups, Wanted, owners_of
+from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
 
 if TYPE_CHECKING:
@@ -128,6 +128,8 @@ class Kinds:
         self._allow_pickle = allow_pickle
         self.is_wanted: Callable[[ActorType], bool] = lambda actor: False
         """Returns whether this node intends to host a class, even before a view lists it. Set by the node."""
+        self.built_in_class: Callable[[str], type[Actor] | None] = lambda name: None
+        """Imports one of ringcast's own classes by name; set by the node."""
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._keyed: dict[type[Any], Kind] = {}
         """Cache of the classes that `ref` has validated."""
@@ -139,6 +141,8 @@ class Kinds:
         kind = self.by_name.get(name)
         if kind is not None and (kind.is_here or monotonic() < kind.looked_for_until):
             return kind
+        if (cls := self.built_in_class(name)) is not None:
+            return self.of(actor_type(cls))
         for actor in imported_types():
             if actor.name == name:
                 return self.of(actor)
@@ -264,6 +268,8 @@ class Kinds:
 
     def _group(self, kind: Kind) -> str | None:
         """Return the name of a class's partition group; None if each node runs its own actors of the class."""
+        if kind.name.startswith(BUILT_IN):
+            return BUILT_IN_DURABLE if kind.is_durable else BUILT_IN
         actor = kind.actor if kind.is_here else None
         if not (actor.by_value if actor is not None else "@" in kind.name):
             return kind.name

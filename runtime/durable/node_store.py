@@ -371,6 +371,7 @@ class NodeStore:
 
     def _actor(self, row_name: str) -> ActorType | None:
         """Return the imported durable class with this row name, if any."""
+        self._host.kinds.built_in_class(row_name)  # imports it, if it is one of ringcast's own
         for actor in (*self._forms, *imported_types()):
             if actor.cls.__is_durable__ and _row_name(actor) == row_name:
                 return actor

@@ -25,6 +25,7 @@ from ringcast.logger import get_logger
 from ringcast.values import dataclass
 
 from ...actors.ref import display, unknown_messages
+from ...discovery.partitions.groups import BUILT_IN
 from ...security.identity import NODE, Identity
 from ...security.patterns import last_part
 from ..transport import frames as wire
@@ -241,6 +242,8 @@ class LimitedFilter(HookFilter):
         return super()._is_allowed(frame)
 
     def _check_message(self, class_name: str, key: Any, method: str, client: Identity | None = None) -> None:
+        if class_name.startswith(BUILT_IN):
+            raise NotAllowed(f"{self._whose} is limited: it may not use locks, topics or other shared objects")
         check_allowed(self._caller, class_name, method)
         super()._check_message(class_name, key, method, client)
 

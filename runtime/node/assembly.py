@@ -9,7 +9,7 @@ from functools import partial
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef
 from ...discovery.lease_gate import Gate
-from ...discovery.partitions.groups import Groups
+from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
 from ..activation.host import Host
 from ..activation.kinds import Kinds
 from ..activation.lease import LeaseWatch
@@ -26,10 +26,11 @@ from ..links.sealed_calls import Seals
 from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
+from ..shared.shared import Shared
 from ..stores import Store
 from ..supervision.lifecycle import Lifecycle
 from ..transport.peer_limits import client_bounds
-from .options import Options
+from .options import Options, is_default_store
 
 
 class Parts:
@@ -43,6 +44,7 @@ class Parts:
         store: Store | Callable[[], Store],
         authorize: Authorize | None,
         dead_letters: DeadLetters,
+        shared: Shared,
     ) -> None:
         """Create the parts. `router` is initialised again in place, because refs of an earlier run are bound to it."""
         self.options, self.config, self.router = options, config, router
@@ -97,6 +99,9 @@ class Parts:
         )
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
+        self.shared = shared
+        shared.attach(host, router, system, self.store)
+        self.features = {} if self.trust.is_limited else {SHARED: "yes" if is_default_store(store) else WITH_STORE}
         lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -37,6 +37,7 @@ class ClusterEvents:
             listen=options.listen,
             advertise=options.advertise,
             labels=options.labels,
+            features=parts.features,
             hosts=frozenset(),
             hosts_by_value=config.allows_pickle(is_encrypted=options.trust.is_encrypted) and options.hosts is None,
             discovery=options.discovery,
@@ -101,6 +102,7 @@ class ClusterEvents:
         lifecycle.watchers.view_changed(view)
         lifecycle.watched.view_changed(view)
         lifecycle.handover.view_changed(view)
+        parts.shared.view_changed(view)
 
     def _fence(self, me: Member) -> None:
         """End this run of the node: its activations stop, and their pending effects are dropped."""
@@ -118,6 +120,7 @@ class ClusterEvents:
         for link in [*parts.peers.links.values(), *parts.gateway.links]:
             link.give_up()
         parts.lease_watch.fenced()
+        parts.shared.fenced()
         parts.gate.passed()
         parts.lease_watch.leased()
 

@@ -23,6 +23,7 @@ from ...actors.actor import on_defined
 from ...actors.placement import Placement
 from ...actors.props import Props
 from ...actors.ref import require_ref
+from ...actors.shared import SharedAccess
 from ...actors.supervision import PERMANENT, Restart
 from ...discovery.address import split_address
 from ...discovery.forks import leave_to_parent, notify_after_fork
@@ -37,6 +38,7 @@ from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
 from ..routing.router import Router
+from ..shared.shared import Shared
 from ..stores import Store
 from .assembly import Parts
 from .cluster_events import ClusterEvents
@@ -62,7 +64,7 @@ def _nothing() -> None:
     """Do nothing. Stands in for the unsubscribe callback until the node has started."""
 
 
-class Node:
+class Node(SharedAccess):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::
@@ -165,6 +167,7 @@ class Node:
         self._process = os.getpid()
         self.dead_letters = DeadLetters(self._config.dead_letters, self._trust.node_id)
         self._router = Router.__new__(Router)  # one object for all runs, because refs are bound to it
+        self._shared = Shared()
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         self._assemble()
         notify_after_fork(self)
@@ -199,7 +202,7 @@ class Node:
         self._log = get_logger("ringcast").bind(node=self.id)
         config = self._config
         self._parts = parts = Parts(
-            self._options, config, self._router, self._store, self._authorize, self.dead_letters
+            self._options, config, self._router, self._store, self._authorize, self.dead_letters, self._shared
         )
         self._host = host = parts.host
         self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner
@@ -314,6 +317,7 @@ class Node:
         await asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
         await self._parts.lifecycle.watchers.handed_over(patience)
         await self._spawner.handed_over(patience)
+        await self._shared.leave(patience)
         await self._parts.system.posted(STOP_NOTICE_TIMEOUT)
         await self._parts.peers.wait_until_sent()
         self._parts.lease_watch.end()
@@ -325,6 +329,7 @@ class Node:
         self._state = "stopped"
         self._router.stop(why)
         self._host.end(why)
+        self._shared.stop(why)
         self._parts.registry.stop()
         self._parts.gateway.stop()
         await self._parts.peers.stop()
@@ -429,6 +434,9 @@ class Node:
         self._require_running("locate")
         target = require_ref(ref, "locate")
         return self._kinds.members[await self._spawner.locate(target)]
+
+    def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        return self._shared.open(what, *args, **options)
 
     # ---- the cluster -----------------------------------------------------------------------------
 

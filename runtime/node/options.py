@@ -26,7 +26,9 @@ from ...actors.actor import imported_types
 from ...actors.naming import main_module_name
 from ...actors.placement import Labels
 from ...discovery.address import ListenOn, host_and_port, is_loopback, join_address
+from ...discovery.member import FEATURE
 from ...discovery.messages.fields import HOSTS_MAX, LABELS_MAX, TEXT_MAX
+from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
@@ -169,6 +171,11 @@ def store_option(
     return named
 
 
+def is_default_store(store: object) -> bool:
+    """Return whether a result of `store_option` means that no store was configured."""
+    return getattr(store, "func", None) is _default_store
+
+
 def _default_store(cluster: str, is_local: bool) -> Store:
     if not is_local:
         raise ConfigError(
@@ -286,6 +293,8 @@ def _labels(given: Mapping[str, str] | None, named: str | None) -> dict[str, str
         raise ConfigError(f'labels={given!r}: it takes strings, such as {{"gpu": "1"}}')
     if len(given) > LABELS_MAX or any(len(part) > TEXT_MAX for pair in given.items() for part in pair):
         raise ConfigError(f"labels: a node has at most {LABELS_MAX}, of {TEXT_MAX} characters each")
+    if any(name.startswith(FEATURE) for name in given):
+        raise ConfigError(f"labels: names that start with {FEATURE!r} are reserved")
     return dict(given)
 
 
@@ -302,7 +311,8 @@ def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozense
     names = frozenset(
         actor.name
         for actor in imported_types()
-        if (modules is None or _is_within(actor.cls.__module__, modules))
+        if not actor.name.startswith(BUILT_IN)
+        and (modules is None or _is_within(actor.cls.__module__, modules))
         and (
             not isinstance(actor.options.placement, Labels)
             or all(labels.get(name) == value for name, value in actor.options.placement.wanted)

@@ -38,6 +38,7 @@ from ...discovery.threads import LoopThread, TickThread
 from ...security import authority
 from ..config import PROFILES
 from ..logs.setup import set_up_logs
+from ..shared import catalog
 from ..stores import sqlite
 from .disk import VirtualFolder
 from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread
@@ -94,6 +95,7 @@ class Substitutes:
             profile: The membership timing.
             modules: Names of further modules to patch.
         """
+        catalog.load_all()  # like `LAZY_MODULES`
         self._world = world
         self._entropy = world.random("entropy")
         self._modules = tuple(modules)
