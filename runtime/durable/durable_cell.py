@@ -72,6 +72,9 @@ Stored = tuple[Any, dict[str, Reminder]]
 class DurableCell(Cell):
     """One activation of a durable actor."""
 
+    # Narrows the protocol that `Cell` declares. That is safe, because only this class assigns it.
+    transaction: Transaction | None
+
     __slots__ = (
         "_claimed",
         "_form",
@@ -91,7 +94,7 @@ class DurableCell(Cell):
     def __init__(self, store: NodeStore, host: Host, kind: Kind, key: Any) -> None:
         """Make an empty cell."""
         super().__init__(host, kind, key)
-        self.transaction: Transaction | None = None
+        self.transaction = None
         self.is_saving = False
         self._node_store = store
         self.reminders = Reminders(self)
@@ -337,7 +340,7 @@ class DurableCell(Cell):
             transaction.discard()
             self._undo()
             raise
-        self.transaction = None
+        self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         return value
 
     def _reply(self, once: str, envelope: Envelope, value: Any) -> Reply:
