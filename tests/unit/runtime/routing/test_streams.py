@@ -232,8 +232,10 @@ async def test_asyncio_timeout_closes_the_generator(place: Place) -> None:
         async for _ in source.silent("never"):
             pass
 
+    reading = asyncio.create_task(read())
+    await gates.entered("never")
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(read(), 0.1)
+        await asyncio.wait_for(reading, 0.1)
     await gates.entered("closed")
 
 
