@@ -852,7 +852,7 @@ def test_packers_do_not_keep_huge_buffers(codec: Codec, monkeypatch: pytest.Monk
 
 
 def test_a_key_that_cannot_be_printed_is_named_by_its_type(codec: Codec) -> None:
-    key = type("tuple", (), {})()  # reprlib goes by the name of the type, and asks for its length
+    key = type("tuple", (), {"__module__": "builtins"})()  # reprlib takes it for a tuple, and asks for its length
     assert "<key <tuple>>" in str(codec.explain({key: 1}, "args"))
 
 

@@ -217,6 +217,7 @@ async def test_a_handlers_limit_replaces_a_shorter_default() -> None:
         async with a_place(where, ask_timeout=0.05) as place:
             slow = place.node.ref(Slow, "s")
             task = asyncio.create_task(slow.generous("gate"))
+            await gates.entered("gate")  # connecting may take longer than the default timeout
             assert isinstance(await raised(place.node.ref(Slow, "t").wait("t")), CallTimeout)
             gates.let_go("gate", "t")
             assert await task == "gate"
