@@ -161,6 +161,7 @@ async def test_garbage_instead_of_a_hello_is_closed_and_the_membership_survives(
         await alive(one)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 5, 100, len(HELLO)])
 @pytest.mark.parametrize("ends_by", ["reset", "end", "silence"])
 async def test_a_handshake_that_stops_is_given_up(count: int, ends_by: str) -> None:
@@ -234,6 +235,7 @@ async def test_who_has_no_business_here_is_closed_without_a_word(context: Callab
 # ---- from who has proved to be somebody ------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent", [b"", b"\0\0", b"\0\0\1\0half"], ids=["nothing", "half a length", "half a frame"])
 async def test_a_proven_peer_has_to_speak_in_time(sent: bytes) -> None:
     one = Recorder("one")

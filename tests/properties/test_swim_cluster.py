@@ -551,6 +551,7 @@ def test_nodes_that_start_at_once_become_one_cluster(
     assert network.run(8.0, network.is_one) < 8.0
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(2, 6))
 def test_nobody_is_suspected_while_nothing_is_lost(seed: int, size: int) -> None:
@@ -574,6 +575,7 @@ def test_a_killed_process_is_lost_within_a_second(seed: int, size: int, data: st
         assert host.saw(MemberLeft) == []
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(3, 6), data=st.data())
 def test_a_silent_machine_is_lost_within_five_seconds(seed: int, size: int, data: st.DataObject) -> None:
@@ -617,6 +619,7 @@ def test_a_leave_hands_over_and_is_not_a_loss(seed: int, size: int, has_disk: bo
         assert host.saw(MemberLost) == host.saw(MemberSuspected) == []
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(2, 5), data=st.data())
 def test_who_comes_back_with_its_record_is_a_member_within_three_seconds(
@@ -651,6 +654,7 @@ def test_all_that_had_records_come_back_to_their_lineage(seed: int, size: int) -
     assert after.number > view.number
 
 
+@pytest.mark.slow
 @settings(bounded, max_examples=8)
 @given(seed=seeds, size=st.integers(3, 5))
 def test_lossy_datagrams_kill_nobody(seed: int, size: int) -> None:
@@ -661,6 +665,7 @@ def test_lossy_datagrams_kill_nobody(seed: int, size: int) -> None:
     assert network.is_one()
 
 
+@pytest.mark.slow
 @settings(bounded, max_examples=8)
 @given(seed=seeds, size=st.integers(2, 4))
 def test_blocked_datagrams_make_one_warning_per_peer_and_no_flapping(seed: int, size: int) -> None:
@@ -673,6 +678,7 @@ def test_blocked_datagrams_make_one_warning_per_peer_and_no_flapping(seed: int, 
         assert sorted(warning.member for warning in host.warnings) == others
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(3, 6), cut=st.integers(1, 5), data=st.data())
 def test_the_smaller_side_of_a_partition_stops_and_comes_back_anew(
@@ -702,6 +708,7 @@ def test_the_smaller_side_of_a_partition_stops_and_comes_back_anew(
         assert len(host.fences) == (name in minority)
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.sampled_from([2, 4, 6]))
 def test_two_halves_of_one_size_both_stop_and_go_on_in_the_same_view(seed: int, size: int) -> None:
@@ -749,6 +756,7 @@ def test_a_newcomer_with_a_slow_clock_is_one_more_member_and_takes_nothing_over(
     assert all(host.views[0].lineage == view.lineage for host in network.up())
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(3, 5), seconds=st.floats(3.0, 9.0), data=st.data())
 def test_a_process_that_was_stopped_comes_back_as_a_new_incarnation(
@@ -778,6 +786,7 @@ def test_of_two_the_stopped_one_goes_on_as_if_nothing_had_been(seed: int, second
     assert {host.participant.view for host in network.up()} == {view}
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, data=st.data())
 def test_a_short_stop_kills_nobody(seed: int, data: st.DataObject) -> None:
@@ -813,6 +822,7 @@ NOBODY_LEFT = [
 ]
 
 
+@pytest.mark.slow
 @settings(bounded, max_examples=30)
 @given(seed=seeds, size=st.integers(1, 5), has_disk=st.booleans(), schedule=faults)
 @example(seed=428, size=3, has_disk=False, schedule=NOBODY_LEFT)

@@ -9,8 +9,6 @@ from tests.simulation.journals import Treasury
 from tests.simulation.planted_stores import PLANTED
 from tests.simulation.stories import durable
 
-pytestmark = pytest.mark.slow
-
 FOUND_BY = {
     "no_version_check": 4,
     "claim_without_fence": 0,
@@ -22,6 +20,7 @@ FOUND_BY = {
 """By planted mistake: a seed whose story finds it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_stories_of_durable_actors(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[Treasury] = []

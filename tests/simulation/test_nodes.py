@@ -25,8 +25,6 @@ from .planted_nodes import PLANTED, planted
 from .run import tell
 from .stories import STORIES, story_of
 
-pytestmark = pytest.mark.slow
-
 FIRST = int(os.environ.get("SEED", "0"))
 COUNT = int(os.environ.get("SEEDS", "10"))
 STORY = os.environ.get("STORY", "usual")
@@ -77,16 +75,20 @@ TRIES = 20
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
 def test_nodes(seed: int) -> None:
     tell(story_of(seed) if STORY == "usual" else STORY, seed)
 
 
-@pytest.mark.parametrize("story", STORIES)
+@pytest.mark.parametrize(
+    "story", [name if name == "brief" else pytest.param(name, marks=pytest.mark.slow) for name in STORIES]
+)
 def test_each_story(story: str) -> None:
     tell(story, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("story", "seed"), FOUND)
 def test_what_was_found_once(story: str, seed: int) -> None:
     tell(story, seed)
@@ -106,23 +108,27 @@ def test_every_planted_mistake_is_looked_for() -> None:
     assert BY_STORIES.keys() | SCHEDULES.keys() == PLANTED.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BY_STORIES)
 def test_a_planted_mistake_is_found_by_a_story(name: str) -> None:
     with planted(name):
         assert is_found(lambda seed: tell(BY_STORIES[name], seed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCHEDULES)
 def test_a_planted_mistake_is_found_by_its_schedule(name: str) -> None:
     with planted(name):
         assert is_found(lambda seed: Simulation(seed).run(SCHEDULES[name]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCHEDULES)
 def test_a_schedule_ends_well_without_the_mistake(name: str) -> None:
     Simulation(0).run(SCHEDULES[name])
 
 
+@pytest.mark.slow
 def test_equal_seeds_are_equal_in_every_process() -> None:
     """In processes that have imported the same: messages are numbered as their classes are defined."""
     program = "from tests.simulation.run import tell; print(*(tell('brief', seed).digest() for seed in range(3)))"

@@ -12,8 +12,6 @@ import pytest
 
 from tests.properties import test_swim_cluster
 
-pytestmark = pytest.mark.slow
-
 FIRST = int(os.environ.get("SEED", "0"))
 COUNT = int(os.environ.get("SEEDS", "5"))
 FAULTS = {

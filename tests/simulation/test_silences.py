@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from ringcast import NodeConfig
 from ringcast.testing import cluster, simulated
 
@@ -11,6 +13,7 @@ LONGEST = 4.5
 """Seconds until nobody has a silent machine in its view; 6 is promised, on machines that do other things, too."""
 
 
+@pytest.mark.slow
 @simulated
 async def test_who_was_silent_itself_does_not_hold_up_the_finding_of_others() -> None:
     """It had missed the answers of all others, and took itself for the one in trouble long after it was back."""
