@@ -1,0 +1,57 @@
+"""How a `Participant` recovers from a failed write, and from another process that has its id."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ringcast.discovery.member import Member
+from ringcast.discovery.messages.agreement import Ballot, Decided, Meet, Prepare
+from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record
+from ringcast.discovery.messages.membership import Gossip
+from ringcast.discovery.profile import LOCAL
+from tests.unit.discovery.test_participant import ME, B, Bench, X, claim, of, view
+
+
+def joining(me: Member) -> Bench:
+    """Return a participant that has found B's cluster and waits to be admitted."""
+    bench = Bench(me)
+    bench.hear(B, Gossip(), claim(B))
+    bench.hear(B, Meet(X, 5, 3, True, True, (B.address,)))
+    return bench
+
+
+def test_a_promise_that_could_not_be_written_is_rolled_back() -> None:
+    me = replace(ME, has_record=True)
+    bench = joining(me)
+    bench.hear(B, Decided(X, (view(5, me, B),)))
+    written = bench.core.record
+    ballot = Ballot(1, B.id, B.incarnation)
+    [persist] = of(Persist, bench.hear(B, Prepare(X, 6, ballot, ())))
+    assert bench.core.record == persist.record == replace(written, promised=ballot)
+    bench.core.unwritten(written, bench.now)
+    assert bench.core.record == written
+
+
+def test_a_node_without_a_view_records_only_its_incarnation() -> None:
+    bench = Bench()
+    bench.core.unwritten(None, bench.now)
+    assert bench.core.record == Record(ME.incarnation)
+
+
+def test_a_view_with_this_run_at_another_address_is_not_entered() -> None:
+    bench = joining(ME)
+    effects = bench.hear(B, Decided(X, (view(5, replace(ME, address="a:1"), B),)))
+    assert of(InstallView, effects) == []
+    assert bench.core.me.incarnation > ME.incarnation
+
+
+def test_a_duplicate_from_the_same_millisecond_takes_a_new_incarnation_and_stops_silently() -> None:
+    bench = Bench()
+    twin = replace(ME, address="a:1")
+    serving = Meet(X, 5, 3, True, True, (twin.address,))
+    bench.hear(twin, serving)
+    assert bench.core.me.incarnation > twin.incarnation
+    bench.now += 10 * LOCAL.lease  # past the grace period
+    assert of(Excluded, bench.hear(twin, serving))
+    assert bench.core.tick(bench.now + 60) == []
+    assert bench.core.leave(bench.now + 60) == []
