@@ -208,8 +208,8 @@ class Agreement:
         A node that is still joining stops waiting for its target lineage and for the expected nodes.
         """
         if self._state is None:
-            if self._joiner is not None:
-                self._joiner.dissolve(now)
+            assert self._joiner is not None, "a node looks for a lineage or has one"
+            self._joiner.dissolve(now)
             return []
         self._state.ending, self._state.may_rejoin = why, False
         return self._conclude([], now)

@@ -21,10 +21,9 @@ from ringcast import (
     submit,
     tell,
 )
-from ringcast.testing import simulated
 from tests.unit.runtime.errors_of_tests import Deadly, Plain, Rich
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
-from tests.unit.runtime.simulated_places import simulated_place
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 QUICK = OneForOne(backoff=Backoff(first=0.01, limit=0.01, jitter=0))
 
@@ -356,17 +355,15 @@ class Backing(Actor, supervision=OneForOne(backoff=Backoff(first=0.2, factor=1.0
     async def hello(self) -> None: ...
 
 
-@pytest.mark.parametrize("where", [LOCAL, REMOTE])
-@simulated
-async def test_a_failed_keyed_actor_comes_back_after_its_backoff(where: str) -> None:
-    async with simulated_place(where) as (caller, owner):
-        backing, other = (caller.ref(Backing, name) for name in ("b", "other"))
-        await backing.hello()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
-        await tell(backing.fail)
-        await other.hello()
-        assert loop.time() - begun < 0.15
-        await backing.hello()
-        assert 0.19 < loop.time() - begun < 2.0
-        await eventually(lambda: owner.stats()["actors"] == 2)
+@in_virtual_time()
+async def test_a_failed_keyed_actor_comes_back_after_its_backoff(place: Place) -> None:
+    backing, other = (place.node.ref(Backing, name) for name in ("b", "other"))
+    await backing.hello()
+    loop = asyncio.get_running_loop()
+    begun = loop.time()
+    await tell(backing.fail)
+    await other.hello()
+    assert loop.time() - begun < 0.15
+    await backing.hello()
+    assert 0.19 < loop.time() - begun < 2.0
+    await eventually(lambda: place.owner.stats()["actors"] == 2)

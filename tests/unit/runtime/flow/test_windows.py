@@ -8,7 +8,8 @@ from typing import Any
 
 from ringcast import NOT_SENT, Actor, MailboxFull, submit, tell, using
 from ringcast.runtime.transport.frames import WINDOW
-from tests.unit.runtime.places import Place, eventually, gates, raised
+from tests.unit.runtime.places import REMOTE, Place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 BOUND = 5
 
@@ -167,6 +168,7 @@ async def test_told_messages_arrive_once_each(place: Place) -> None:
     assert sorted(gates.seen) == list(range(1000))
 
 
+@in_virtual_time(REMOTE)
 async def test_tellers_who_would_not_find_room_in_time_are_refused_at_once(there: Place) -> None:
     small = there.node.ref(Small, "s")
     tellers = await fill(there, small)

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, CallTimeout, ConfigError, NodeConfig, handler, submit, tell, using
-from ringcast.testing import simulated
-from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
-from tests.unit.runtime.simulated_places import simulated_place
+from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 
 class Slow(Actor):
@@ -102,24 +101,22 @@ async def answers(slow: Slow) -> bool:
 # ---- limits --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("where", [LOCAL, REMOTE])
-@simulated
-async def test_a_call_that_runs_too_long(where: str) -> None:
-    async with simulated_place(where) as (caller, owner):
-        slow = caller.ref(Slow, "s")
-        assert await answers(slow)
-        error = await raised(using(slow, timeout=0.1).wait("gate"))
-        assert isinstance(error, CallTimeout)
-        assert isinstance(error, TimeoutError)
-        assert error.certainty is MAYBE_EXECUTED
-        assert error.place is not None
-        assert "running for 0.1 s" in error.place
-        assert owner.id in error.place
-        assert error.place in str(error)
-        assert (error.method, error.node) == ("wait", owner.id)
-        gates.let_go("gate")  # it was not cancelled: it is not cancellable
-        assert await answers(slow)
-        assert gates.seen == ["gate"]
+@in_virtual_time()
+async def test_a_call_that_runs_too_long(place: Place) -> None:
+    slow = place.node.ref(Slow, "s")
+    assert await answers(slow)
+    error = await raised(using(slow, timeout=0.1).wait("gate"))
+    assert isinstance(error, CallTimeout)
+    assert isinstance(error, TimeoutError)
+    assert error.certainty is MAYBE_EXECUTED
+    assert error.place is not None
+    assert "running for 0.1 s" in error.place
+    assert place.owner.id in error.place
+    assert error.place in str(error)
+    assert (error.method, error.node) == ("wait", place.owner.id)
+    gates.let_go("gate")  # it was not cancelled: it is not cancellable
+    assert await answers(slow)
+    assert gates.seen == ["gate"]
 
 
 async def test_a_limit_may_be_infinite_and_has_to_be_one(place: Place) -> None:
@@ -143,6 +140,7 @@ async def test_a_node_may_have_no_limit() -> None:
         NodeConfig(ask_timeout=math.nan)
 
 
+@in_virtual_time()
 async def test_a_call_that_waits_too_long_is_not_executed(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     first = submit(slow.wait, "first")
@@ -172,29 +170,26 @@ async def test_a_call_that_waits_for_readers_too_long_is_not_executed(place: Pla
     assert "queued" not in gates.seen
 
 
-async def test_the_default_limit_is_the_nodes() -> None:
-    for where in (LOCAL, REMOTE):
-        async with a_place(where, ask_timeout=0.1) as place:
-            begun = time.monotonic()
-            error = await raised(place.node.ref(Slow, "s").wait("never"))
-            assert isinstance(error, CallTimeout)
-            assert 0.1 <= time.monotonic() - begun < 1.0
-            gates.let_go("never")
-            gates.clear()
+@in_virtual_time(ask_timeout=0.1)
+async def test_the_default_limit_is_the_nodes(place: Place) -> None:
+    begun = time.monotonic()
+    error = await raised(place.node.ref(Slow, "s").wait("never"))
+    assert isinstance(error, CallTimeout)
+    assert 0.1 <= time.monotonic() - begun < 1.0
+    gates.let_go("never")
 
 
-async def test_using_gives_more_time_than_the_default() -> None:
-    for where in (LOCAL, REMOTE):
-        async with a_place(where, ask_timeout=0.1) as place:
-            slow = place.node.ref(Slow, "s")
-            task = asyncio.create_task(using(slow, timeout=20).wait("gate"))
-            await gates.entered("gate")
-            assert isinstance(await raised(slow.note(1)), CallTimeout)
-            gates.let_go("gate")
-            assert await task == "gate"
-            gates.clear()
+@in_virtual_time(ask_timeout=0.1)
+async def test_using_gives_more_time_than_the_default(place: Place) -> None:
+    slow = place.node.ref(Slow, "s")
+    task = asyncio.create_task(using(slow, timeout=20).wait("gate"))
+    await gates.entered("gate")
+    assert isinstance(await raised(slow.note(1)), CallTimeout)
+    gates.let_go("gate")
+    assert await task == "gate"
 
 
+@in_virtual_time()
 async def test_a_handlers_limit_bounds_its_run_and_is_the_default(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     error = await raised(slow.limited("gate"))
@@ -212,31 +207,28 @@ async def test_a_handlers_limit_bounds_its_run_whatever_the_caller_says(place: P
     assert await answers(slow)
 
 
-async def test_a_handlers_limit_replaces_a_shorter_default() -> None:
-    for where in (LOCAL, REMOTE):
-        async with a_place(where, ask_timeout=0.05) as place:
-            slow = place.node.ref(Slow, "s")
-            task = asyncio.create_task(slow.generous("gate"))
-            await gates.entered("gate")  # connecting may take longer than the default timeout
-            assert isinstance(await raised(place.node.ref(Slow, "t").wait("t")), CallTimeout)
-            gates.let_go("gate", "t")
-            assert await task == "gate"
-            gates.clear()
+@in_virtual_time(ask_timeout=0.05)
+async def test_a_handlers_limit_replaces_a_shorter_default(place: Place) -> None:
+    slow = place.node.ref(Slow, "s")
+    task = asyncio.create_task(slow.generous("gate"))
+    await gates.entered("gate")  # connecting may take longer than the default timeout
+    assert isinstance(await raised(place.node.ref(Slow, "t").wait("t")), CallTimeout)
+    gates.let_go("gate", "t")
+    assert await task == "gate"
 
 
-async def test_a_told_message_has_no_limit_of_its_own() -> None:
-    for where in (LOCAL, REMOTE):
-        async with a_place(where, ask_timeout=0.05) as place:
-            slow = place.node.ref(Slow, "s")
-            await tell(slow.wait, "gate")
-            await gates.entered("gate")
-            await tell(slow.note, "told")
-            assert isinstance(await raised(slow.note("asked")), CallTimeout)
-            gates.let_go("gate")
-            await eventually(lambda: gates.seen == ["gate", "told"])
-            gates.clear()
+@in_virtual_time(ask_timeout=0.05)
+async def test_a_told_message_has_no_limit_of_its_own(place: Place) -> None:
+    slow = place.node.ref(Slow, "s")
+    await tell(slow.wait, "gate")
+    await gates.entered("gate")
+    await tell(slow.note, "told")
+    assert isinstance(await raised(slow.note("asked")), CallTimeout)
+    gates.let_go("gate")
+    await eventually(lambda: gates.seen == ["gate", "told"])
 
 
+@in_virtual_time()
 async def test_a_told_message_expires_under_using(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     await tell(slow.wait, "gate")
@@ -256,6 +248,7 @@ async def test_a_told_message_expires_under_using(place: Place) -> None:
 # ---- limits of chains ------------------------------------------------------------------------------
 
 
+@in_virtual_time()
 async def test_nested_calls_inherit_what_is_left(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     for relay in (using(one, timeout=0.15).relay, using(one, timeout=0.15).relay_own_limit):
@@ -268,6 +261,7 @@ async def test_nested_calls_inherit_what_is_left(place: Place) -> None:
         gates.clear()
 
 
+@in_virtual_time()
 async def test_a_detached_call_does_not(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     assert isinstance(await raised(using(one, timeout=0.1).relay_detached(other, "gate")), CallTimeout)
@@ -279,6 +273,7 @@ async def test_a_detached_call_does_not(place: Place) -> None:
 
 
 @pytest.mark.parametrize("how", ["relay_told", "relay_submitted"])
+@in_virtual_time()
 async def test_tell_and_submit_start_with_fresh_limits(place: Place, how: str) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     assert await answers(one)
@@ -292,6 +287,7 @@ async def test_tell_and_submit_start_with_fresh_limits(place: Place, how: str) -
         assert await task == "gate"
 
 
+@in_virtual_time()
 async def test_a_turn_whose_time_is_over_asks_nobody(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     assert await answers(one)  # a connection that is still to be made would lengthen the limit there

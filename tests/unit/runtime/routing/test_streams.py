@@ -25,6 +25,7 @@ from ringcast import (
 from ringcast.actors.ref import UnknownRef
 from ringcast.runtime.activation.streams import WINDOW
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 
 class Source(Actor):
@@ -254,6 +255,7 @@ async def test_a_stream_that_is_cancelled_while_it_is_queued_never_runs(place: P
 # ---- limits --------------------------------------------------------------------------------------
 
 
+@in_virtual_time()
 async def test_a_silent_generator_ends_at_the_limit_of_an_item(place: Place) -> None:
     items = using(place.node.ref(Source, "s"), timeout=0.2).silent("never")
     assert await anext(items) == 1
@@ -264,6 +266,7 @@ async def test_a_silent_generator_ends_at_the_limit_of_an_item(place: Place) -> 
     await gates.entered("closed")
 
 
+@in_virtual_time()
 async def test_the_limit_is_one_of_each_item_and_not_of_the_whole(place: Place) -> None:
     items = using(place.node.ref(Source, "s"), timeout=0.2).count_to(8)
     got: list[int] = []
@@ -273,6 +276,7 @@ async def test_the_limit_is_one_of_each_item_and_not_of_the_whole(place: Place) 
     assert got == list(range(8))
 
 
+@in_virtual_time()
 async def test_a_silent_reader_is_ended(place: Place) -> None:
     items = using(place.node.ref(Source, "s"), timeout=0.1).count_to(100_000)
     assert await anext(items) == 0

@@ -36,9 +36,8 @@ from ringcast import (
     using,
     watching,
 )
-from ringcast.testing import simulated
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, new_cluster, raised
-from tests.unit.runtime.simulated_places import simulated_place
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 QUICK = OneForOne(backoff=Backoff(first=0.01, limit=0.02, jitter=0))
 
@@ -301,18 +300,16 @@ async def test_an_asked_failure_is_none_unless_it_is_fatal(quick: Place) -> None
     assert gates.seen == ["start w", "stop w: failed", "start w"]
 
 
-@simulated
-async def test_backoff_grows_between_failures() -> None:
-    slow = OneForOne(backoff=Backoff(first=0.05, factor=3.0, limit=1.0, jitter=0))
+@in_virtual_time(LOCAL, root=OneForOne(backoff=Backoff(first=0.05, factor=3.0, limit=1.0, jitter=0)))
+async def test_backoff_grows_between_failures(place: Place) -> None:
     loop = asyncio.get_running_loop()
     waits: list[float] = []
-    async with simulated_place(LOCAL, root=slow) as (node, _):
-        worker = await node.spawn(props(Worker, "w"))
-        for _ in range(2):
-            begun = loop.time()
-            await tell(worker.fail)
-            await worker.get()
-            waits.append(loop.time() - begun)
+    worker = await place.node.spawn(props(Worker, "w"))
+    for _ in range(2):
+        begun = loop.time()
+        await tell(worker.fail)
+        await worker.get()
+        waits.append(loop.time() - begun)
     assert 0.045 < waits[0] < 0.14
     assert 0.14 < waits[1] < 0.9
 
