@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import codecs
 import os
-from collections.abc import Callable
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -73,23 +76,28 @@ SERVICE, GROUP = 12345, 2000
 
 def taken_by_a_service(path: Path, groups: list[int]) -> str:
     """Read the secret as another user in these groups; return the error, or an empty string."""
-    reading, writing = os.pipe()
-    if not (child := os.fork()):
-        try:
-            os.setgroups(groups)
-            os.setgid(SERVICE)
-            os.setuid(SERVICE)
-            read_private(path, "the secret")
-            os.write(writing, b"taken")
-        except ConfigError as error:
-            os.write(writing, str(error).encode())
-        finally:
-            os._exit(0)
-    os.waitpid(child, 0)
-    said = os.read(reading, 4000).decode()
-    os.close(reading)
-    os.close(writing)
-    return "" if said == "taken" else said
+    program = f"""
+import os, pathlib, sys
+from ringcast.errors import ConfigError
+from ringcast.security.private import read_private
+
+os.setgroups({groups})
+os.setgid({SERVICE})
+os.setuid({SERVICE})
+try:
+    read_private(pathlib.Path(sys.argv[1]), "the secret")
+except ConfigError as error:
+    print(error)
+"""
+    return subprocess.check_output([sys.executable, "-c", program, path], text=True, timeout=120)
+
+
+@pytest.fixture
+def mount() -> Iterator[Path]:
+    """A temporary folder that other users can reach, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of other users")
@@ -107,17 +115,15 @@ def taken_by_a_service(path: Path, groups: list[int]) -> str:
     ],
 )
 def test_a_mounted_secret_is_as_private_as_a_mount_can_be(
-    owner: int, group: int, mode: int, groups: list[int], why: str, tmp_path: Path
+    owner: int, group: int, mode: int, groups: list[int], why: str, mount: Path
 ) -> None:
-    for folder in (tmp_path, *tmp_path.parents[:3]):
-        folder.chmod(0o755)
-    data = tmp_path / "..2026_01_01"
+    data = mount / "..2026_01_01"
     data.mkdir(mode=0o755)
     (data / "secret").write_text(new_key(1).line())
     os.chown(data / "secret", owner, group)
     (data / "secret").chmod(mode)
-    (tmp_path / "..data").symlink_to(data.name)
-    (tmp_path / "secret").symlink_to("..data/secret")
-    found = taken_by_a_service(tmp_path / "secret", groups)
+    (mount / "..data").symlink_to(data.name)
+    (mount / "secret").symlink_to("..data/secret")
+    found = taken_by_a_service(mount / "secret", groups)
     assert why in found
     assert bool(why) == bool(found)
