@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Generic, ParamSpec, TypeVar, cast, get_origin
 
 from ringcast.values import dataclass
 
@@ -13,6 +13,7 @@ from .signatures import signature
 
 P = ParamSpec("P")
 A = TypeVar("A")
+ActorT = TypeVar("ActorT", bound=Actor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,11 @@ class Props(Generic[A]):
     cls: type[A]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+
+
+def unsubscripted(cls: Any) -> Any:
+    """Return ``Box`` for ``Box[int]``, and anything else unchanged. Type arguments do not identify an actor."""
+    return cls if get_origin(cls) is None else unsubscripted(getattr(cls, "__origin__", None))
 
 
 def require_concrete(cls: type) -> None:
@@ -35,13 +41,13 @@ def require_concrete(cls: type) -> None:
         raise TypeError(f"{cls.__qualname__} is abstract: implement {missing} in a subclass")
 
 
-def props(cls: Callable[P, A], /, *args: P.args, **kwargs: P.kwargs) -> Props[A]:
+def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Props[ActorT]:
     """Describe an actor to spawn: ``props(Worker, "queue", retries=3)``.
 
     Raises:
         TypeError: If `cls` is not a concrete actor class, or the arguments do not match its constructor.
     """
-    actor_class = cast("type[Actor]", cls)
+    actor_class = cast("type[Actor]", unsubscripted(cls))
     actor_type(actor_class)
     require_concrete(actor_class)
     if actor_class.__init__ is object.__init__:
@@ -52,4 +58,4 @@ def props(cls: Callable[P, A], /, *args: P.args, **kwargs: P.kwargs) -> Props[A]
             signature(actor_class.__init__).bind(None, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"props({actor_class.__qualname__}, …): {error}") from None
-    return Props(cast("type[A]", cls), args, dict(kwargs))
+    return Props(cast("type[ActorT]", actor_class), args, dict(kwargs))

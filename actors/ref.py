@@ -9,20 +9,59 @@ delegate to a `Caller`, which the runtime implements.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
-from typing import Annotated, Any, NoReturn, Protocol, TypeGuard, TypeVar
+import functools
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from typing import Annotated, Any, ClassVar, NoReturn, Protocol, TypeGuard, TypeVar
 
 from ringcast.errors import ConfigError, NotAMessage
 from ringcast.values import dataclass
 
-from .actor import Actor, ActorType, unknown_message
+from .actor import Actor, ActorType, imported_types, unknown_message
 from .messages import TIMEOUT_MAX, Message, is_timeout
+from .props import unsubscripted
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
+from .unpickled import LateCaller, cluster_of
 
 T = TypeVar("T")
 
-Ref = Annotated[T, "ringcast.Ref"]
+
+class _RefMarker:
+    """The metadata of `Ref`, which tells pydantic how to validate a field."""
+
+    def __repr__(self) -> str:
+        return "'ringcast.Ref'"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return str, ("ringcast.Ref",)  # annotations of by-value classes must load in release 0.1.0
+
+    def __deepcopy__(self, memo: object) -> _RefMarker:
+        return self
+
+    def __get_pydantic_core_schema__(self, source: Any, handler: object) -> Any:
+        from pydantic_core import core_schema
+
+        return core_schema.no_info_plain_validator_function(
+            functools.partial(_validate_field, unsubscripted(source)),
+            serialization=core_schema.to_string_ser_schema(),
+        )
+
+    def __get_pydantic_json_schema__(self, schema: object, handler: object) -> dict[str, str]:
+        return {"type": "string"}
+
+
+def _validate_field(expected: object, value: object) -> ActorRef:
+    """Check the value of a ``Ref[expected]`` field. Raise `ValueError`, which pydantic reports."""
+    if not isinstance(value, ActorRef):
+        raise ValueError(f"expected a ref to an actor, not {type(value).__name__}")
+    actor = value._actor_type
+    if actor and isinstance(expected, type) and issubclass(expected, Actor) and not issubclass(actor.cls, expected):
+        raise ValueError(f"expected a ref to a {expected.__qualname__}, not {value!r}")
+    return value
+
+
+Ref = Annotated[T, _RefMarker()]
 """Annotation for a reference to an actor. Type checkers treat ``Ref[Counter]`` as ``Counter``."""
 
 
@@ -84,6 +123,7 @@ class ActorRef:
 
     __slots__ = ("__weakref__", "_caller", "_hash", "_key", "_node", "_options", "_route", "_type_name")
 
+    _actor_type: ClassVar[ActorType | None] = None
     _caller: Caller
     _key: Any
     _node: str | None
@@ -125,9 +165,9 @@ class ActorRef:
             f"`async def` methods: {messages}"
         )
 
-    def __reduce__(self) -> NoReturn:
-        """Raise `TypeError`: only the codec can serialize a ref."""
-        raise TypeError(f"{self!r} travels in messages between nodes, not through pickle")
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the actor's name, the call options and the cluster's name."""
+        return unpickle_ref, (self._type_name, self._key, self._node, self._options, cluster_of(self._caller))
 
     def __copy__(self) -> ActorRef:
         """Return itself: a ref is immutable."""
@@ -136,6 +176,14 @@ class ActorRef:
     def __deepcopy__(self, memo: object) -> ActorRef:
         """Return itself: a ref is immutable."""
         return self
+
+
+def unpickle_ref(name: str, key: Any, node: str | None, options: CallOptions | None, cluster: str | None) -> ActorRef:
+    """Rebuild a pickled ref. Stored pickles depend on this function's name and parameters."""
+    known = itertools.chain(reversed(list(_classes)), imported_types())
+    actor = next((actor for actor in known if actor.name == name), None)
+    cls = UnknownRef if actor is None else ref_class(actor)
+    return cls(LateCaller(cluster, actor), name, key, node, options)
 
 
 def display(type_name: str, key: Any) -> str:
@@ -176,14 +224,15 @@ def _stream(message: Message) -> Callable[..., Any]:
     return stream
 
 
-def _ref_class(name: str, messages: Iterable[Message]) -> type[ActorRef]:
-    body: dict[str, Any] = {"__slots__": ()}
-    for message in messages:
+def _ref_class(actor: ActorType) -> type[ActorRef]:
+    name = actor.name
+    body: dict[str, Any] = {"__slots__": (), "_actor_type": actor}
+    for message in actor.messages.values():
         method = (_stream if message.streams else _ask)(message)
+        if message.function is not None:  # for `inspect.signature`, `typing.get_type_hints` and `help`
+            functools.update_wrapper(method, message.function, updated=())
         method.__name__ = message.name
         method.__qualname__ = f"{name}.{message.name}"
-        if message.function is not None:
-            method.__doc__ = message.function.__doc__
         method.__ringcast_message__ = message  # type: ignore[attr-defined]
         body[message.name] = method
     return type(f"Ref[{name}]", (ActorRef,), body)
@@ -236,7 +285,7 @@ def ref_class(actor: ActorType) -> type[ActorRef]:
     """Return the ref class of an actor class, made at first use."""
     found = _classes.get(actor)
     if found is None:
-        found = _classes[actor] = _ref_class(actor.name, actor.messages.values())
+        found = _classes[actor] = _ref_class(actor)
     return found
 
 

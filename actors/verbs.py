@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from contextvars import copy_context
 from types import MethodType
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ringcast.errors import ConfigError
 
@@ -133,7 +133,9 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
     return task
 
 
-async def broadcast(refs: Iterable[T], method: Callable[..., Awaitable[R]], /, *args: Any, **kwargs: Any) -> list[R]:
+async def broadcast(
+    refs: Iterable[T], method: Callable[Concatenate[T, P], Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+) -> list[R]:
     """Ask several actors the same message concurrently: ``await broadcast(refs, Cart.total)``.
 
     Returns:

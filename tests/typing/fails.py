@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
-from ringcast import Actor, Client, DurableActor, Every, Node, Ref, broadcast, handler, props, submit, tell, using
+from ringcast import (
+    Actor,
+    Client,
+    DurableActor,
+    Every,
+    Node,
+    Ref,
+    Supervisor,
+    broadcast,
+    handler,
+    props,
+    submit,
+    tell,
+    using,
+)
 
 
 class Counter(Actor):
@@ -65,3 +79,39 @@ async def outside(client: Client) -> None:
     Node(authorize=lambda caller: True)  # error: a hook takes caller, actor and method
     Client(5)  # error: addresses are text
     await client.spawn(props(Worker, "q"))  # error: clients call, and do nothing else
+    client.ref(Counter, 1.5)  # error: a float is not a key
+    client.ref("shop:Counter", None)  # error: None is not a key
+    client.ref(Plain, "a")  # error: not an actor class
+
+
+class Plain: ...
+
+
+class Misspelled(Actor, mailbx=10): ...  # error: no such class keyword
+
+
+class Mistyped(Actor, mailbox="10"): ...  # error: a mailbox size is an int
+
+
+class MistypedDurable(DurableActor[int], expose="yes"): ...  # error: durable actors check their keywords
+
+
+class MisspelledSupervisor(Supervisor, strategy=None): ...  # error: supervisors check their keywords
+
+
+class Inside(Actor):
+    async def find(self) -> None:
+        self.context.ref(Counter, ["a"])  # error: a list is not a key
+        self.context.ref(Plain, "a")  # error: not an actor class
+
+
+async def classes_and_keys(node: Node, counters: list[Ref[Counter]]) -> None:
+    await broadcast(counters, Counter.add, "1")  # error: broadcast checks arguments
+    await broadcast(counters, Counter.add, m=1)  # error: broadcast checks names
+    await broadcast(counters, Worker.work)  # error: a method of another class
+    await node.supervise(Counter, "app")  # error: not a supervisor
+    node.ref(Counter, 1.5)  # error: a float is not a key
+    node.ref(Counter, ("a", None))  # error: the parts of a key are checked
+    node.ref(Plain, "a")  # error: not an actor class
+    props(Plain)  # error: not an actor class
+    Node(clustr="shop")  # error: no such option

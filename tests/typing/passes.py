@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import enum
+import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from typing import assert_type
+from typing import Generic, TypeVar, assert_type
 
 from ringcast import (
     PERMANENT,
@@ -192,3 +194,20 @@ async def outside() -> None:
         assert_type(await client.ref(Open, "o").who(), Identity | None)
         assert_type(client.node, str | None)
     Client("10.0.0.5:7400")
+
+
+Content = TypeVar("Content")
+
+
+class Crate(Actor, Generic[Content], mailbox=10, idle_after=None, restart_on=(OSError,)):
+    async def swap(self, item: Content) -> Content:
+        return item
+
+
+class Region(enum.Enum):
+    NORTH = "north"
+
+
+async def generic_actors_and_keys(node: Node) -> None:
+    assert_type(await node.ref(Crate[int], Region.NORTH).swap(1), int)
+    assert_type(await node.ref(Crate[str], ("a", (1, b"b", uuid.uuid4()))).swap("a"), str)

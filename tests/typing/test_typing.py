@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
+import venv
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -46,3 +49,20 @@ def test_pyright() -> None:
             errors.setdefault(Path(found["file"]).name, set()).add(found["range"]["start"]["line"] + 1)
     assert not errors[PASSES.name], run.stdout
     assert errors[FAILS.name] == marked()
+
+
+def test_both_checkers_find_an_editable_checkout(tmp_path: Path) -> None:
+    checkout, app, python = tmp_path / "checkout", tmp_path / "app", str(tmp_path / "venv/bin/python")
+    shutil.copytree(ROOT, checkout, symlinks=True, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
+    build = "from setuptools import build_meta; build_meta.build_editable('..')"
+    subprocess.run([sys.executable, "-c", build], cwd=checkout, capture_output=True, check=True)
+    venv.create(tmp_path / "venv", symlinks=True)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        wheel.extractall(next(tmp_path.glob("venv/lib/*/site-packages")))
+    app.mkdir()
+    (app / "main.py").write_text("from ringcast import Node\n\nNode(cluster=1)\n")
+    for checker in (["mypy", "--strict", "--python-executable"], ["pyright", "--pythonpath"]):
+        command = [sys.executable, "-m", *checker, python, "main.py"]
+        said = subprocess.run(command, cwd=app, capture_output=True, text=True, check=False).stdout
+        assert "main.py:3" in said, said
+        assert "main.py:1" not in said, said
