@@ -14,7 +14,7 @@ import inspect
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import field, replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypedDict, Unpack
 
 from ringcast.errors import CodecError
 from ringcast.values import dataclass
@@ -44,6 +44,18 @@ class ClassOptions:
     restart_on: tuple[type[BaseException], ...] = ()
     name: str | None = None
     expose: bool = False
+
+
+class ClassKeywords(TypedDict, total=False):
+    """The fields of `ClassOptions`, for type checkers to check a class statement."""
+
+    mailbox: int
+    idle_after: float | None
+    supervision: Strategy
+    placement: Placement
+    restart_on: tuple[type[BaseException], ...]
+    name: str | None
+    expose: bool
 
 
 _defined: weakref.WeakSet[type[Actor]] = weakref.WeakSet()
@@ -78,10 +90,10 @@ class Actor:
     __class_options__: ClassVar[ClassOptions] = ClassOptions()
     __is_durable__: ClassVar[bool] = False
 
-    def __init_subclass__(cls, **keywords: Any) -> None:
+    def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Check the body and the keywords of a new actor class."""
         super().__init_subclass__()
-        cls.__class_options__ = _checked_options(cls, keywords)
+        cls.__class_options__ = _checked_options(cls, dict(keywords))
         _check_body(cls)
         _defined.add(cls)
         for listener in tuple(_listeners):

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
+from .keys import ActorKey
 from .placement import Placement
-from .props import Props
+from .props import ActorT, Props
 from .reminders import At, Every
 from .shared import SharedAccess
 from .supervision import PERMANENT, Restart
@@ -133,9 +134,9 @@ class Context(SharedAccess):
         """
         return self._activation.caller
 
-    def ref(self, cls: type[A], key: Any) -> A:
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return the ref of a keyed actor; see `Node.ref`."""
-        return cast(A, self._activation.ref(cls, key))
+        return cast(ActorT, self._activation.ref(cls, key))
 
     async def spawn(
         self,

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, TypeVar, cast, get_args, get_origin
+from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_origin
 
-from .actor import Actor, forget_class
+from .actor import Actor, ClassKeywords, forget_class
 from .messages import options_of
 from .signatures import signature
 
@@ -44,7 +44,7 @@ class DurableActor(Actor, Generic[S]):
     __state_type__: ClassVar[Any] = None
     __state_parameter__: ClassVar[Any] = _STATE
 
-    def __init_subclass__(cls, **keywords: Any) -> None:
+    def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Validate the state type, schema and handlers of a new subclass."""
         super().__init_subclass__(**keywords)
         _find_state_type(cls)

@@ -9,11 +9,11 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import Any, cast
+from typing import Any, TypeVar, Unpack, cast
 
 from ringcast.values import dataclass
 
-from .actor import Actor
+from .actor import Actor, ClassKeywords
 from .messages import handler
 from .placement import Placement, check_on
 from .props import Props
@@ -49,6 +49,9 @@ class ChildSpec:
             object.__setattr__(self, "name", self.props.cls.__name__)
 
 
+SupervisorT = TypeVar("SupervisorT", bound="Supervisor")
+
+
 class Supervisor(Actor, ABC):
     """Base class of actors that declare their children by overriding `children`.
 
@@ -57,7 +60,7 @@ class Supervisor(Actor, ABC):
     `Node.supervise`, or as the child of another supervisor.
     """
 
-    def __init_subclass__(cls, **keywords: Any) -> None:
+    def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Check that `children` is not asynchronous."""
         super().__init_subclass__(**keywords)
         if inspect.iscoroutinefunction(cls.children) or inspect.isasyncgenfunction(cls.children):

@@ -28,11 +28,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from .actors.keys import ActorKey
 from .actors.placement import Placement
-from .actors.props import Props
+from .actors.props import ActorT, Props
 from .actors.ref import require_ref
 from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
+from .actors.supervisor import SupervisorT
 from .discovery.member import Event, Member, View
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
@@ -130,7 +132,7 @@ class ClusterNode:
         """This node's record of `tell` messages that were not handled."""
         return self.node.dead_letters
 
-    def ref(self, cls: type[A], key: Any) -> A:
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor whose calls go through this node; see `Node.ref`."""
         return self._forwarder().wrap_refs(self.node.ref(cls, key))
 
@@ -145,7 +147,7 @@ class ClusterNode:
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.spawn(props, name, restart, on)))
 
-    async def supervise(self, cls: type[A], name: str) -> A:
+    async def supervise(self, cls: type[SupervisorT], name: str) -> SupervisorT:
         """Start a supervisor with its children, once for the cluster; see `Node.supervise`."""
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))
@@ -200,7 +202,7 @@ class Cluster:
         """The nodes that are running and not paused."""
         return [node for node in self.nodes if node.is_running and not node.is_paused]
 
-    def ref(self, cls: type[A], key: Any) -> A:
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor whose calls go through the first running node.
 
         The ref is bound to that node. Get a new ref after killing the node.

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_types
+from ...actors.keys import plain_key
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, class_blob, class_from_blob
 from ...actors.placement import Labels
-from ...actors.props import require_concrete
+from ...actors.props import require_concrete, unsubscripted
 from ...actors.ref import ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
 from ...actors.supervisor import Supervisor
 from ...discovery.member import Member, View
@@ -215,7 +216,10 @@ class Kinds:
         """Return the ref of a keyed actor; see `Node.ref`."""
         kind = self._keyed.get(cls) if isinstance(cls, type) else None
         if kind is None or kind.actor.cls is not cls:
+            cls = unsubscripted(cls)
             kind = self._keyed[cls] = self._checked(cls)
+        if type(key) is not str:
+            key = plain_key(key)
         check_key(key)
         if is_spawned(key):
             raise TypeError(

@@ -14,13 +14,16 @@ import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Self, cast, overload
 
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.actor import Actor
+from ...actors.keys import ActorKey, plain_key
 from ...actors.messages import Message
+from ...actors.props import ActorT
 from ...actors.ref import ActorRef
+from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
@@ -47,7 +50,6 @@ if TYPE_CHECKING:
     from ...security.secret import Where
     from ..links.route import Route
 
-A = TypeVar("A")
 
 WINDOW_BYTES = 512 * 1024
 HALF_FRAME = 10.0
@@ -112,6 +114,7 @@ class Client:
             actor_type=Actor,
         )
         self._kinds = _Kinds(me, router)
+        serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = Host(me, router, self._kinds, codec, self.dead_letters)
         incoming = Incoming(me, host, router)
@@ -219,10 +222,10 @@ class Client:
         return self._uplink.node
 
     @overload
-    def ref(self, cls: type[A], key: Any) -> A: ...
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT: ...
     @overload
-    def ref(self, cls: str, key: Any) -> Any: ...
-    def ref(self, cls: type[A] | str, key: Any) -> A | Any:
+    def ref(self, cls: str, key: ActorKey) -> Any: ...
+    def ref(self, cls: type[ActorT] | str, key: ActorKey) -> ActorT | Any:
         """Return a ref to a keyed actor, typed as its class.
 
         Args:
@@ -234,9 +237,10 @@ class Client:
             TypeError: If `cls` is not an actor class or needs arguments, or the key has an unsupported type.
         """
         if isinstance(cls, str):
+            key = plain_key(key)
             check_key(key)
             return self._kinds.ref_by_name(cls, key, None)
-        return cast(A, self._kinds.ref(cls, key))
+        return cast(ActorT, self._kinds.ref(cls, key))
 
 
 def _many(nodes: object) -> Sequence[object]:

@@ -14,17 +14,20 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from types import ModuleType, TracebackType
-from typing import Any, NoReturn, Self, TypeVar, cast
+from typing import Any, Never, NoReturn, Self, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
 from ...actors.actor import on_defined
+from ...actors.keys import ActorKey
 from ...actors.placement import Placement
-from ...actors.props import Props
+from ...actors.props import ActorT, Props, unsubscripted
 from ...actors.ref import require_ref
 from ...actors.shared import SharedAccess
 from ...actors.supervision import PERMANENT, Restart
+from ...actors.supervisor import SupervisorT
+from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.address import split_address
 from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import NEVER
@@ -97,7 +100,7 @@ class Node(SharedAccess):
         expect: int | None = None,
         bootstrap: str | None = None,
         split_brain: str | None = None,
-        **unknown: Any,
+        **unknown: Never,
     ) -> None:
         """Configure a node. Start it with ``async with`` or `start`.
 
@@ -257,6 +260,7 @@ class Node(SharedAccess):
         self._watchdog.start(self._loop)
         self._host.background(self._follow_trust())
         self._router.stopped = None
+        serve_unpickled_refs(self._router, self._options.cluster, self._host.kinds)
         self._state = "running"
         self._parts.store.view_changed()  # fire reminders that came due before actors could run here
         self._has_begun.set()
@@ -361,19 +365,19 @@ class Node(SharedAccess):
 
     # ---- actors --------------------------------------------
 
-    def ref(self, cls: type[A], key: Any) -> A:
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor, typed as its class.
 
         This sends nothing. The actor is activated by its first message.
 
         Args:
             cls: An actor class whose constructor needs no arguments.
-            key: A str, int, bytes, UUID, or a tuple of these.
+            key: A str, int, bytes, UUID, or a tuple of these. An enum member stands for its value.
 
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        return cast(A, self._kinds.ref(cls, key))
+        return cast(ActorT, self._kinds.ref(cls, key))
 
     async def spawn(
         self,
@@ -398,7 +402,7 @@ class Node(SharedAccess):
         self._require_running("spawn")
         return cast(A, await self._spawner.spawn(props, name, restart, on, None))
 
-    async def supervise(self, cls: type[A], name: str) -> A:
+    async def supervise(self, cls: type[SupervisorT], name: str) -> SupervisorT:
         """Start a supervisor and its children once per cluster, and return the supervisor's ref.
 
         If a supervisor of this class and name exists, its ref is returned instead.
@@ -413,7 +417,7 @@ class Node(SharedAccess):
             NodeStopped: If this node is not running.
         """
         self._require_running("supervise")
-        return cast(A, await self._spawner.supervise(cls, name))
+        return cast(SupervisorT, await self._spawner.supervise(unsubscripted(cls), name))
 
     async def stop(self, ref: object) -> None:
         """Stop a spawned actor permanently, or deactivate a keyed actor, and wait until it has stopped.

@@ -170,7 +170,7 @@ def test_the_name_of_the_door_is_taken(name: str) -> None:
 def test_an_unknown_keyword_is_refused_and_says_which_there_are() -> None:
     with pytest.raises(TypeError, match=r"unknown option 'mailbx'.*mailbox, idle_after, supervision"):
 
-        class Wrong(Actor, mailbx=3):  # pyright: ignore[reportUnusedClass]
+        class Wrong(Actor, mailbx=3):  # type: ignore[call-arg]
             pass
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import pickle
 import uuid
 from abc import ABC, abstractmethod
 from typing import Any
@@ -260,7 +259,7 @@ async def test_a_constructor_that_needs_arguments_is_refused_at_the_ref(here: Pl
 async def test_a_ref_takes_actor_classes_only(here: Place) -> None:
     for wrong in (int, "Keeper", Actor, None):
         with pytest.raises(TypeError, match="actor class"):
-            here.node.ref(wrong, "k")  # type: ignore[arg-type]
+            here.node.ref(wrong, "k")  # type: ignore[arg-type,type-var]
 
 
 # ---- refs -----------------------------------------------------------------------------------------
@@ -321,11 +320,6 @@ async def test_refs_travel_in_messages_and_in_results(place: Place) -> None:
 
 async def test_a_ref_shows_what_it_names(here: Place) -> None:
     assert "Keeper['k']" in repr(here.node.ref(Keeper, "k"))
-
-
-async def test_pickle_is_not_the_way_of_refs(here: Place) -> None:
-    with pytest.raises(TypeError, match="travels in messages"):
-        pickle.dumps(here.node.ref(Keeper, "k"))
 
 
 async def test_what_is_no_message_is_refused_by_name(here: Place) -> None:
@@ -481,9 +475,9 @@ async def test_the_verbs_say_what_they_take(here: Place) -> None:
     with pytest.raises(TypeError, match=r"self\.context\.me"):
         using(Keeper(), timeout=1.0)
     with pytest.raises(TypeError, match=r"Cart\.total"):
-        await broadcast([keeper], keeper.kept)
+        await broadcast([keeper], keeper.kept)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="broadcast takes a ref"):
-        await broadcast([keeper, 3], Keeper.kept)
+        await broadcast([keeper, 3], Keeper.kept)  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("seconds", [0, -1, True, 0.0])
