@@ -497,6 +497,8 @@ class Simulation:
         participant = driver._participant if driver is not None else None
         return participant._agreement.lineage_state if participant is not None else None
 
+    council_of = lineage_state_of  # its name in release 0.1.0
+
     def hopeless(self) -> list[str]:
         """Return the machines whose lineage has permanently lost its quorum, which no node can know.
 
