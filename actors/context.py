@@ -75,11 +75,11 @@ class ActivationProvider(Protocol):
 class Context(SharedAccess):
     """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
-    __slots__ = ("_opener",)
+    __slots__ = ("_provider",)
 
     def __init__(self, opener: ActivationProvider) -> None:
         """Bind the context to one activation."""
-        self._opener = opener
+        self._provider = opener
 
     def __reduce__(self) -> NoReturn:
         """Raise `TypeError`: a context cannot be pickled or sent."""
@@ -87,7 +87,7 @@ class Context(SharedAccess):
 
     @property
     def _activation(self) -> Activation:
-        return self._opener.create_context()
+        return self._provider.create_context()
 
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
         return self._activation.open(what, *args, **options)
