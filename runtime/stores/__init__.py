@@ -4,12 +4,28 @@ from __future__ import annotations
 
 from .address import store_at
 from .commit import commit
-from .interfaces import Claim, Claimed, Outcome, PromptStore, Reply, Store, Told, Write, Written
+from .interfaces import (
+    Claim,
+    Claimed,
+    ItemStore,
+    ListingStore,
+    Outcome,
+    PromptStore,
+    Reply,
+    Store,
+    Told,
+    Write,
+    Written,
+    with_items,
+    with_listing,
+)
 from .memory import MemoryStore
 
 __all__ = [
     "Claim",
     "Claimed",
+    "ItemStore",
+    "ListingStore",
     "MemoryStore",
     "Outcome",
     "PromptStore",
@@ -20,4 +36,6 @@ __all__ = [
     "Written",
     "commit",
     "store_at",
+    "with_items",
+    "with_listing",
 ]

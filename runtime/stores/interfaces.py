@@ -21,6 +21,9 @@ is closed and reopened.
 Replies for idempotency keys are stored in the same transaction as their write. A row's `due` is the time of its
 earliest reminder, and can be queried across all rows.
 
+A row can also have *items*: small values under keys, which change with a write of the row and are fenced by its
+version. Queues, dicts and kept topics use them, so that a change costs the same however much they hold.
+
 Times are Unix seconds by the nodes' clocks. Methods may be called concurrently, but only on the loop that ran `open`.
 
 References:
@@ -32,14 +35,17 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from typing import Any, NamedTuple, Protocol, TypeVar
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
-from ringcast.errors import NOT_SENT, StoreError
+from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.values import dataclass
 
 __all__ = [
     "Claim",
     "Claimed",
+    "ItemStore",
+    "ListingStore",
     "Outcome",
     "PromptStore",
     "Reply",
@@ -50,6 +56,8 @@ __all__ = [
     "replaced_error",
     "rolled_back_error",
     "settle",
+    "with_items",
+    "with_listing",
 ]
 
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -114,6 +122,8 @@ class Write(NamedTuple):
         due: Unix time of the earliest reminder, or None if there is no reminder.
         replies: Replies to store. They replace older replies with the same keys.
         keep: Keep only this many of the row's newest replies, at least `len(replies)`. None keeps all.
+        items: Items to set, or to delete if the value is None; for an `ItemStore` only. The last entry for a key wins.
+            A key has 1 to 1,000 bytes of UTF-8, without NUL. Deleting the state does not delete the items.
     """
 
     id: str
@@ -124,6 +134,7 @@ class Write(NamedTuple):
     due: float | None = None
     replies: tuple[Reply, ...] = ()
     keep: int | None = None
+    items: tuple[tuple[str, bytes | None], ...] = ()
 
 
 class Outcome(enum.Enum):
@@ -250,6 +261,8 @@ class Store(Protocol):
     async def prune(self, now: float) -> int:
         """Delete expired replies and return their number, or 0 if the store expires them by itself.
 
+        Replies are deleted in slices, between which writes proceed, so the call may take long.
+
         Raises:
             StoreError: If the store is unavailable.
         """
@@ -266,3 +279,63 @@ class PromptStore(Store, Protocol):
     def begin(self, write: Write, told: Told[Written], /) -> None:
         """Start a write, and pass the result or error of `Store.write` to the callback, at once or in a later tick."""
         ...
+
+
+class ItemStore(Store, Protocol):
+    """A store that commits `Write.items` and reads them back. All of ringcast's stores do."""
+
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """Return a page of a row's items, sorted by the code points of their keys.
+
+        Args:
+            id: The row's id.
+            after: Only greater keys are returned; None starts with the first.
+            limit: Maximum items per page. A shorter page is the last.
+
+        Raises:
+            StoreError: If the store is unavailable.
+        """
+        ...
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """Return those of a row's items that have one of these keys.
+
+        Raises:
+            StoreError: If the store is unavailable.
+        """
+        ...
+
+
+class ListingStore(Store, Protocol):
+    """A store that can list its rows. All of ringcast's stores can."""
+
+    def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
+        """Yield the ids of the rows that have a state and start with `prefix`, in pages of 1 to `limit`.
+
+        The order is unspecified. No id comes twice; a row that is created or deleted meanwhile may be missing. Nothing
+        is locked between pages. Each query does bounded work, but a server may have to walk all rows in total.
+
+        Raises:
+            StoreError: If the store is unavailable.
+        """
+        ...
+
+
+def with_items(store: Store) -> ItemStore:
+    """Return the store, or raise `ConfigError` if it is an application's own store that keeps no items."""
+    if not (hasattr(store, "items") and hasattr(store, "find_items")):
+        raise ConfigError(
+            f"{store.name} cannot hold queues, dicts or kept topics: {type(store).__qualname__} must commit "
+            f"Write.items and have the methods items and find_items; see ringcast.runtime.stores.ItemStore"
+        )
+    return cast("ItemStore", store)
+
+
+def with_listing(store: Store) -> ListingStore:
+    """Return the store, or raise `ConfigError` if it is an application's own store that cannot list its rows."""
+    if not hasattr(store, "ids"):
+        raise ConfigError(
+            f"{store.name} cannot list its rows: {type(store).__qualname__} must have the method ids; see "
+            f"ringcast.runtime.stores.ListingStore"
+        )
+    return cast("ListingStore", store)

@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import uuid
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
 from .interfaces import COMMITTED, FENCED, Claim, Claimed, Write, Written
+from .sorted_items import SortedItems
 
 __all__ = ["MemoryStore"]
+
+_PRUNE_SLICE = 5000
+"""Rows and replies that `prune` looks at before it yields to the loop."""
 
 
 @dataclass(slots=True)
@@ -34,6 +39,7 @@ class MemoryStore:
         self._id = uuid.uuid4().hex if store_id is None else store_id
         self._process = os.getpid() if store_id is None else None
         self._rows: dict[str, _Row] = {}
+        self._items: dict[str, SortedItems] = {}
 
     async def open(self) -> str:
         """See `Store`. The copy in a forked process is a separate store and gets a new id.
@@ -62,6 +68,8 @@ class MemoryStore:
             return COMMITTED if row is not None and row.op_id == write.op_id else FENCED
         row.ver += 1
         row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, write.payload, write.due
+        if write.items:
+            self._items.setdefault(write.id, SortedItems()).change(write.items)
         for reply in write.replies:
             row.replies.pop(reply.key, None)
             row.replies[reply.key] = row.ver, reply.reply, reply.expires
@@ -83,11 +91,32 @@ class MemoryStore:
         found = sorted((row.due, id) for id, row in self._rows.items() if row.due is not None and row.due < before)
         return [one for one in found if after is None or one > after][:limit]
 
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore`."""
+        await asyncio.sleep(0)
+        return self._items[id].page(after, limit) if id in self._items else []
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore`."""
+        await asyncio.sleep(0)
+        return self._items[id].find(keys) if id in self._items else {}
+
+    async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
+        """See `ListingStore`."""
+        found = [id for id, row in self._rows.items() if id.startswith(prefix) and row.payload is not None]
+        for start in range(0, len(found), limit):
+            await asyncio.sleep(0)
+            yield found[start : start + limit]
+
     async def prune(self, now: float) -> int:
         """See `Store`."""
         await asyncio.sleep(0)
-        count = 0
-        for row in self._rows.values():
+        count = seen = 0
+        for row in list(self._rows.values()):
+            seen += 1 + len(row.replies)
+            if seen > _PRUNE_SLICE:
+                seen = 0
+                await asyncio.sleep(0)
             for key in [key for key, (_, _, expires) in row.replies.items() if expires <= now]:
                 del row.replies[key]
                 count += 1

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from itertools import count
 from typing import Any, TypeVar, cast
 
@@ -33,6 +33,7 @@ import asyncpg
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
+from . import postgresql_statements as sql
 from .connections import ConnectionPool
 from .group_commit import Batcher
 from .interfaces import (
@@ -49,7 +50,7 @@ from .interfaces import (
 )
 from .postgresql_address import PostgreSQLAddress
 from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
-from .postgresql_tables import DURABLY, durability_warnings, prepare
+from .postgresql_tables import durability_warnings, prepare, prepare_items
 
 __all__ = ["PostgreSQLStore"]
 
@@ -71,58 +72,11 @@ KNOWN = 10_000
 TRIES = 12
 """Attempts at a statement that conflicts with other transactions. Together they take about 2 s."""
 
-_STORE_ID = "%STORE-ID%"
-"""Placeholder for the store's id in statements; see `PostgreSQLStore._text`."""
+PRUNE_SLICE = 2000
+"""Maximum expired replies deleted by one statement."""
 
-_IS_OURS = f"(SELECT id FROM ringcast_store) = '{_STORE_ID}'"
-"""SQL condition that prevents writing to a store other than the one that was opened."""
-
-_CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
-    SELECT $1::text, 1, $2::text, $3::bigint, $4::text WHERE {_IS_OURS}
-    ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
-    owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view
-    RETURNING ver, schema, payload, {DURABLY}"""
-_UPDATE = f"""UPDATE ringcast_state SET ver = ver + 1, op_id = $3, schema = $4, payload = $5, due = $6
-    WHERE id = $1 AND ver = $2 AND {_IS_OURS} RETURNING ver, {DURABLY}"""
-_REMEMBERED = f"""WITH written AS ({_UPDATE}),
-    remembered AS (
-        INSERT INTO ringcast_reply (id, key, ver, reply, expires)
-        SELECT $1, one.key, written.ver, one.reply, one.expires
-        FROM written, unnest($7::text[], $8::bytea[], $9::float8[]) AS one (key, reply, expires)
-        ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
-_REMEMBER = f"{_REMEMBERED} SELECT ver FROM written"
-# The DELETE does not see the replies that this statement inserts, so the offset leaves room for them.
-_REMEMBER_AND_FORGET = f"""{_REMEMBERED},
-    forgotten AS (
-        DELETE FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[]) AND EXISTS (SELECT FROM written)
-        AND ver <= coalesce((
-            SELECT ver FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[])
-            ORDER BY ver DESC LIMIT 1 OFFSET greatest($10::int - cardinality($7::text[]), 0)), -1))
-    SELECT ver FROM written"""
-_ALL_WRITES = f"""WITH written AS (
-        UPDATE ringcast_state AS s SET ver = s.ver + 1, op_id = a.op_id, schema = a.schema, payload = a.payload,
-            due = a.due
-        FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[])
-            AS a (id, ver, op_id, schema, payload, due)
-        WHERE s.id = a.id AND s.ver = a.ver AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id),
-    remembered AS (
-        INSERT INTO ringcast_reply (id, key, ver, reply, expires)
-        SELECT written.id, one.key, written.ver, one.reply, one.expires
-        FROM written JOIN unnest($7::bytea[], $8::text[], $9::bytea[], $10::float8[])
-            AS one (op_id, key, reply, expires) ON one.op_id = written.op_id
-        ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)
-    SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"""  # a subquery runs once, not once per row
-_FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
-    RETURNING op_id, {DURABLY}"""
-_VERSIONS = """SELECT (SELECT id FROM ringcast_store) AS store, a.id, s.ver
-    FROM unnest($1::text[]) AS a (id) LEFT JOIN ringcast_state AS s ON s.id = a.id"""
-_ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key)
-    JOIN ringcast_reply AS r ON r.id = a.id AND r.key = a.key"""
-_FOUND_REPLIES = f"""UPDATE ringcast_reply AS r SET expires = r.expires
-    FROM unnest($1::text[], $2::text[]) AS a (id, key) WHERE r.id = a.id AND r.key = a.key
-    RETURNING r.id, r.key, r.reply, r.expires, {DURABLY}"""
-_DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < $1 AND (due, id) > ($2, $3)
-    ORDER BY due, id LIMIT $4"""
+SCAN = 10_000
+"""Rows that one query looks at when it lists ids."""
 
 
 class PostgreSQLStore:
@@ -148,6 +102,8 @@ class PostgreSQLStore:
         """The evidence of a rollback, or an empty string if none was detected."""
         self._versions: dict[str, int] = {}
         """The last version acknowledged to this node, for the `KNOWN` most recent rows."""
+        self._has_items = False
+        """Whether the table of items is known to be usable."""
         self._opening = asyncio.Lock()
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
@@ -179,7 +135,7 @@ class PostgreSQLStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         parts = claim.id, claim.lineage, claim.view, claim.owner
-        statement = self._text(_CLAIM)
+        statement = self._text(sql.CLAIM)
         known = self._versions.get(claim.id, 0)  # read first: a concurrent claim may be acknowledged before this one
         row = await self._repeatable(lambda connection: connection.fetchrow(statement, *parts))
         if row is None:
@@ -200,15 +156,9 @@ class PostgreSQLStore:
         self._writes.begin(write, told)
 
     async def _write(self, write: Write) -> Written:
-        statement = _UPDATE
-        parts: list[Any] = [write.id, write.ver, write.op_id, write.schema, write.payload, write.due]
-        if write.replies or write.keep is not None:
-            statement = _REMEMBER
-            replies = write.replies
-            parts += [[one.key for one in replies], [one.reply for one in replies], [one.expires for one in replies]]
-            if write.keep is not None:
-                statement = _REMEMBER_AND_FORGET
-                parts.append(write.keep)
+        if write.items:
+            await self._require_items()
+        statement, parts = sql.writing(write)
         statement = self._text(statement)
         try:
             ver = await self._execute(lambda connection: connection.fetchval(statement, *parts))
@@ -221,16 +171,10 @@ class PostgreSQLStore:
 
     async def _write_all(self, writes: list[Write]) -> list[Written | Exception]:
         """Write a group in one statement, with a compare-and-set per row."""
-        if len(writes) > 1:
-            writes_in_order = sorted(writes, key=lambda write: write.id)  # a fixed lock order avoids deadlocks
-            replies = [(write.op_id, one.key, one.reply, one.expires) for write in writes for one in write.replies]
-            columns = [
-                [getattr(write, name) for write in writes_in_order]
-                for name in ("id", "ver", "op_id", "schema", "payload", "due")
-            ]
-            columns += [[one[number] for one in replies] for number in range(4)]
+        if len(writes) > 1 and (self._has_items or not any(write.items for write in writes)):
+            statement, columns = sql.writing_all(writes)
             try:
-                statement = self._text(_ALL_WRITES)
+                statement = self._text(statement)
                 rows = await self._execute(lambda connection: connection.fetch(statement, *columns))
             except _OutcomeUnknown as lost:
                 return [Written(Outcome.UNKNOWN, str(lost))] * len(writes)
@@ -257,7 +201,7 @@ class PostgreSQLStore:
     async def _find_outcomes(self, writes: list[Write]) -> list[Written]:
         """Return the outcomes of writes whose version did not match. An earlier attempt may have committed."""
         parts = [write.id for write in writes], [write.op_id for write in writes]
-        rows = await self._execute(lambda connection: connection.fetch(_FOUND_WRITES, *parts))
+        rows = await self._execute(lambda connection: connection.fetch(sql.FOUND_WRITES, *parts))
         there = {row["op_id"] for row in rows}
         if fenced := [write.id for write in writes if write.op_id not in there]:
             await self._require_same(fenced)
@@ -271,7 +215,7 @@ class PostgreSQLStore:
         """
         if self._rollback:
             raise rolled_back_error(self.name, self._rollback)
-        return statement.replace(_STORE_ID, self._id)
+        return statement.replace(sql.STORE_ID, self._id)
 
     def _acknowledged(self, id: str, ver: int) -> None:
         self._versions.pop(id, None)
@@ -286,7 +230,7 @@ class PostgreSQLStore:
             StoreError: If the store was replaced or rolled back.
         """
         known = {id: self._versions.get(id, 0) for id in ids}  # read first: the query may not see later writes
-        for row in await self._repeatable(lambda connection: connection.fetch(_VERSIONS, ids)):
+        for row in await self._repeatable(lambda connection: connection.fetch(sql.VERSIONS, ids)):
             if row["store"] != self._id:
                 raise replaced_error(self.name, row["store"] or "", self._id)
             self._require_version(row["id"], row["ver"] or 0, known[row["id"]])
@@ -307,11 +251,11 @@ class PostgreSQLStore:
         ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
         earliest = min(now for _, _, now in asked)
         try:
-            rows = await self._repeatable(lambda connection: connection.fetch(_ALL_REPLIES, ids, keys))
+            rows = await self._repeatable(lambda connection: connection.fetch(sql.ALL_REPLIES, ids, keys))
             there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
             if there:  # rare: only retried calls have a stored reply
                 parts = [id for id, _ in there], [key for _, key in there]
-                rows = await self._repeatable(lambda connection: connection.fetch(_FOUND_REPLIES, *parts))
+                rows = await self._repeatable(lambda connection: connection.fetch(sql.FOUND_REPLIES, *parts))
         except StoreError as error:
             if len(asked) == 1 or not _may_succeed_separately(error):
                 return [error] * len(asked)
@@ -322,19 +266,51 @@ class PostgreSQLStore:
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
         """See `Store`."""
         parts = before, *(after or (float("-inf"), "")), limit
-        rows = await self._repeatable(lambda connection: connection.fetch(_DUE, *parts))
+        rows = await self._repeatable(lambda connection: connection.fetch(sql.DUE, *parts))
         return [(row["due"], row["id"]) for row in rows]
+
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore`."""
+        await self._require_items()
+        return [(key, value) for key, value in await self._fetch(sql.ITEMS, id, after or "", limit)]
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore`."""
+        await self._require_items()
+        return dict(await self._fetch(sql.FIND_ITEMS, id, keys))
+
+    async def _require_items(self) -> None:
+        """Create the table of items on first use, or raise a `StoreError` that tells an administrator how."""
+        if not self._has_items:
+            if why := await self._repeatable(prepare_items):
+                raise StoreError(f"{self.name}: {why}", certainty=NOT_SENT)
+            self._has_items = True
+
+    async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
+        """See `ListingStore`."""
+        last: str | None = ""
+        while last is not None:
+            [(last, found)] = await self._fetch(sql.IDS, prefix, last, SCAN)
+            for start in range(0, len(found or ()), limit):
+                yield found[start : start + limit]
+
+    async def _fetch(self, query: str, *parts: Any) -> Any:
+        return await self._repeatable(lambda connection: connection.fetch(query, *parts))
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
-        statement = "DELETE FROM ringcast_reply WHERE expires <= $1"
-        done = await self._repeatable(lambda connection: connection.execute(statement, now))
-        return int(done.rpartition(" ")[2])
+        total, deleted = 0, PRUNE_SLICE
+        while deleted == PRUNE_SLICE:
+            done = await self._repeatable(lambda connection: connection.execute(sql.PRUNE, now, PRUNE_SLICE))
+            deleted = int(done.rpartition(" ")[2])
+            total += deleted
+        return total
 
     async def close(self) -> None:
         """See `Store`."""
         connections, self._connections = self._connections, None
         self._rollback = ""
+        self._has_items = False
         self._versions.clear()
         if connections is not None:
             try:
@@ -459,4 +435,5 @@ async def _or_error(answer: Awaitable[Written]) -> Written | Exception:
 
 
 def _bytes_of(write: Write) -> int:
-    return len(write.payload or b"") + sum(len(one.reply) for one in write.replies)
+    items = sum(len(value or b"") for _, value in write.items) if write.items else 0
+    return items + len(write.payload or b"") + sum(len(one.reply) for one in write.replies)

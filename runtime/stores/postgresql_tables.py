@@ -1,7 +1,8 @@
 """Create the PostgreSQL store's tables, and check the server's durability settings.
 
 The first node creates the tables if its role may. If they already exist, the role only needs privileges on their rows.
-They are found through the ``search_path`` of the role or the address.
+They are found through the ``search_path`` of the role or the address. The table of items is created when items are
+first used, so a role that may not create it can do everything else.
 
 References:
     PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the right to create in `public`.
@@ -9,6 +10,7 @@ References:
 
 from __future__ import annotations
 
+import contextlib
 import uuid
 from typing import Any, cast
 
@@ -16,7 +18,7 @@ import asyncpg
 
 from ringcast.errors import NOT_SENT, StoreError
 
-__all__ = ["DURABLY", "TABLES", "durability_warnings", "prepare"]
+__all__ = ["DURABLY", "TABLES", "durability_warnings", "prepare", "prepare_items"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -38,6 +40,14 @@ CREATE INDEX IF NOT EXISTS ringcast_reply_age ON ringcast_reply (id, ver);
 CREATE INDEX IF NOT EXISTS ringcast_reply_expires ON ringcast_reply (expires);
 CREATE TABLE IF NOT EXISTS ringcast_store (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL);
 """
+_ITEMS = """CREATE TABLE IF NOT EXISTS {table} (
+    id TEXT COLLATE "C" NOT NULL, key TEXT COLLATE "C" NOT NULL, value BYTEA NOT NULL, PRIMARY KEY (id, key));
+"""
+_ITEMS_NAME = """SELECT relnamespace::regnamespace::text || '.ringcast_item' FROM pg_class
+    WHERE oid = 'ringcast_state'::regclass"""
+_MAY_USE_ITEMS = """SELECT bool_and(has_table_privilege(to_regclass($1), need))
+    FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS need"""
+"""NULL if the table is missing."""
 _NAMES = "ringcast_state, ringcast_reply, ringcast_store"
 _ARE_THERE = """SELECT bool_and(to_regclass(name) IS NOT NULL)
     FROM unnest(ARRAY['ringcast_state', 'ringcast_reply', 'ringcast_store']) AS name"""
@@ -52,7 +62,8 @@ _DURABILITY = """SELECT current_setting('fsync', true) AS fsync, current_setting
         SELECT FROM pg_replication_slots AS slot WHERE slot.active_pid = one.pid AND slot.slot_type = 'logical'
     )) AS attached,
     (SELECT string_agg(relname::text, ', ') FROM pg_class WHERE relpersistence <> 'p' AND oid IN (
-        to_regclass('ringcast_state'), to_regclass('ringcast_reply'), to_regclass('ringcast_store'))) AS unlogged"""
+        to_regclass('ringcast_state'), to_regclass('ringcast_reply'), to_regclass('ringcast_store'),
+        to_regclass('ringcast_item'))) AS unlogged"""
 
 
 async def prepare(connection: Any, store: str) -> str:
@@ -78,11 +89,31 @@ async def prepare(connection: Any, store: str) -> str:
     return cast("str", await connection.fetchval("SELECT id FROM ringcast_store") or await _name(connection))
 
 
+async def prepare_items(connection: Any) -> str:
+    """Create the table of items beside the others if it is missing. Return why it is unusable, or an empty string."""
+    table = await connection.fetchval(_ITEMS_NAME)
+    create = _ITEMS.format(table=table)
+    if await connection.fetchval(_MAY_USE_ITEMS, table) is None:
+        with contextlib.suppress(_asyncpg.InsufficientPrivilegeError):
+            await _create(connection, create)
+    if await connection.fetchval(_MAY_USE_ITEMS, table):
+        return ""
+    role = await connection.fetchval("SELECT quote_ident(current_user)")
+    return (
+        f"queues, dicts and kept topics need the table {table}, which the role {role} may not create or use. Let an "
+        f"administrator run:\n{create}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"
+    )
+
+
+async def _create(connection: Any, statements: str) -> None:
+    async with connection.transaction(isolation="read_committed"):
+        await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
+        await connection.execute(statements)
+
+
 async def _make(connection: Any, store: str) -> None:
     try:
-        async with connection.transaction(isolation="read_committed"):
-            await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
-            await connection.execute(TABLES)
+        await _create(connection, TABLES)
     except (_asyncpg.InsufficientPrivilegeError, _asyncpg.InvalidSchemaNameError) as error:
         role = await connection.fetchval("SELECT quote_ident(current_user)")
         raise StoreError(

@@ -23,7 +23,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import uuid
+from collections.abc import AsyncIterator, Sequence
 from math import ceil
 from time import monotonic
 from typing import Any, NoReturn, cast
@@ -233,8 +235,14 @@ class RedisStore:
         for one in write.replies:
             keys.append(scripts.reply_key(write.id, one.key))
             parts += [one.key, one.reply, str(max(ceil(one.expires * 1000), 1))]
+        script = scripts.WRITE
+        if write.items:
+            script = scripts.WRITE_ITEMS
+            keys += [scripts.ITEMS + write.id, scripts.ITEM_KEYS + write.id]
+            for key, value in dict(write.items).items():
+                parts += [key, "0" if value is None else "1", value or b""]
         try:
-            count: int = await self._execute(*self._script(scripts.WRITE, *keys), *parts)
+            count: int = await self._execute(*self._script(script, *keys), *parts)
         except _OutcomeUnknown as lost:
             return Written(Outcome.UNKNOWN, str(lost))
         if count <= 0:
@@ -277,6 +285,30 @@ class RedisStore:
             page = len(rows)
             start += limit
         return found[:limit]
+
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore`."""
+        asked = self._script(scripts.LIST_ITEMS, scripts.ID, scripts.ITEMS + id, scripts.ITEM_KEYS + id)
+        return [(key.decode(), value) for key, value in await self._repeatable(*asked, f"({after or ''}", str(limit))]
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore`."""
+        values = await self._repeatable(*self._script(scripts.FIND_ITEMS, scripts.ID, scripts.ITEMS + id), *keys)
+        return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
+
+    async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
+        """See `ListingStore`. SCAN can repeat keys, so those seen are kept in memory until the end."""
+        pattern = re.sub(r"[][*?\\]", r"\\\g<0>", scripts.STATE + prefix) + "*"
+        seen: set[bytes] = set()
+        cursor = None
+        while cursor != b"0":
+            cursor, keys = await self._repeatable("SCAN", cursor or "0", "MATCH", pattern, "COUNT", "1000")
+            new = [key.decode() for key in set(keys) - seen]
+            seen.update(keys)
+            for start in range(0, len(new), limit):
+                asked = self._script(scripts.WITH_STATE, scripts.ID, *new[start : start + limit])
+                if found := await self._repeatable(*asked):
+                    yield [key.decode().removeprefix(scripts.STATE) for key in found]
 
     async def prune(self, now: float) -> int:
         """See `Store`. Redis deletes expired replies by itself."""

@@ -23,23 +23,31 @@ __all__ = [
     "CLAIM",
     "CLOCK",
     "DUE",
+    "FIND_ITEMS",
     "FORGET",
     "GET_REPLY",
     "HALF",
     "ID",
+    "ITEMS",
+    "ITEM_KEYS",
     "LIST_DUE",
+    "LIST_ITEMS",
     "OLDER",
     "OTHER",
     "REPLIES",
     "REPLY",
     "STATE",
     "UNDONE",
+    "WITH_STATE",
     "WRITE",
+    "WRITE_ITEMS",
     "reply_key",
 ]
 
 STATE, REPLY, REPLIES = "ringcast:state:", "ringcast:reply:", "ringcast:replies:"
 """Key prefixes for a row's hash, for each of its replies, and for its reply index (sorted by version)."""
+ITEMS, ITEM_KEYS = "ringcast:items:", "ringcast:itemkeys:"
+"""Key prefixes for the hash of a row's items, and for the sorted set of their keys."""
 DUE, ID, CLOCK = "ringcast:due", "ringcast:id", "ringcast:clock"
 
 OTHER, OLDER, UNDONE, HALF = "OTHERSTORE", "OLDERSTORE", "UNDONE", "HALFDONE"
@@ -73,7 +81,7 @@ return {{now, ver, state[1] or '0', state[2]}}
 """
 
 # Lua numbers are floats, exact up to 2**53, so versions are tested for equality as strings.
-WRITE = f"""{_SAME}{_COUNT}
+_BEGIN_WRITE = f"""{_SAME}{_COUNT}
 local row, due, replies = KEYS[3], KEYS[4], KEYS[5]
 local found = redis.call('HMGET', row, 'ver', 'op_id')
 if found[1] ~= ARGV[3] then
@@ -85,20 +93,40 @@ local function step(this, undo)
   steps[#steps + 1] = this
   back[#steps] = undo
 end
-for at = 6, #KEYS do
+local last_reply = #KEYS
+"""
+
+_CHANGE_ITEMS = """
+last_reply = #KEYS - 2
+local items, index = KEYS[#KEYS - 1], KEYS[#KEYS]
+for at = 11 + 3 * (last_reply - 5), #ARGV, 3 do
+  local key = ARGV[at]
+  local old = redis.call('HMGET', items, key)[1]
+  if ARGV[at + 1] == '1' then
+    step({'HSET', items, key, ARGV[at + 2]}, old and {'HSET', items, key, old} or {'HDEL', items, key})
+    step({'ZADD', index, 0, key}, not old and {'ZREM', index, key})
+  elseif old then
+    step({'ZREM', index, key}, {'ZADD', index, 0, key})
+    step({'HDEL', items, key}, {'HSET', items, key, old})
+  end
+end
+"""
+
+_END_WRITE = """
+for at = 6, last_reply do
   local name, reply, expires = unpack(ARGV, 11 + 3 * (at - 6), 13 + 3 * (at - 6))
-  step({{'SET', KEYS[at], reply, 'PXAT', expires}}, {{'DEL', KEYS[at]}})
-  step({{'ZADD', replies, ARGV[4], name}})  -- a name without a reply does no harm
+  step({'SET', KEYS[at], reply, 'PXAT', expires}, {'DEL', KEYS[at]})
+  step({'ZADD', replies, ARGV[4], name})  -- a name without a reply does no harm
 end
 local was_due = redis.pcall('ZSCORE', due, ARGV[8])
-local restore = type(was_due) == 'string' and {{'ZADD', due, was_due, ARGV[8]}}  -- a surplus entry does no harm
-step(ARGV[7] == '' and {{'ZREM', due, ARGV[8]}} or {{'ZADD', due, ARGV[7], ARGV[8]}}, restore)
+local restore = type(was_due) == 'string' and {'ZADD', due, was_due, ARGV[8]}  -- a surplus entry does no harm
+step(ARGV[7] == '' and {'ZREM', due, ARGV[8]} or {'ZADD', due, ARGV[7], ARGV[8]}, restore)
 if ARGV[9] == '0' then
   local old = redis.call('HMGET', row, 'payload')[1]
-  step({{'HDEL', row, 'payload'}}, old and {{'HSET', row, 'payload', old}})
-  step({{'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6]}})
+  step({'HDEL', row, 'payload'}, old and {'HSET', row, 'payload', old})
+  step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6]})
 else
-  step({{'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6], 'payload', ARGV[10]}})
+  step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6], 'payload', ARGV[10]})
 end
 for at = 1, #steps do
   local answer = redis.pcall(unpack(steps[at]))
@@ -114,6 +142,8 @@ for at = 1, #steps do
 end
 return now
 """
+
+WRITE = _BEGIN_WRITE + _END_WRITE
 """Write a row. Return the count, 0 if the row's version is newer, or -1 if the row is older or missing.
 
 `KEYS`: id, clock, row, reminder index, reply index, and one key per reply.
@@ -121,6 +151,34 @@ return now
 `ARGV`: store id, highest count seen, expected version, new version, op_id, schema, due time or "", row id, whether
 there is a payload (1 or 0), payload, and each reply's name, value and expiry time in Unix milliseconds.
 """
+
+WRITE_ITEMS = _BEGIN_WRITE + _CHANGE_ITEMS + _END_WRITE
+"""Like `WRITE`. Further `KEYS`: items, item keys. Further `ARGV`: each item's key, 1 or 0 (delete), and value."""
+
+LIST_ITEMS = f"""{_SAME}
+local found = {{}}
+for at, key in ipairs(redis.call('ZRANGE', KEYS[3], ARGV[3], '+', 'BYLEX', 'LIMIT', 0, ARGV[4])) do
+  found[at] = {{key, redis.call('HMGET', KEYS[2], key)[1]}}
+end
+return found
+"""
+"""Read a page of items. `KEYS`: id, items, item keys. `ARGV`: store id, highest count seen, start, limit."""
+
+FIND_ITEMS = f"""{_SAME}
+local found = {{}}
+for at = 3, #ARGV do found[at - 2] = redis.call('HMGET', KEYS[2], ARGV[at])[1] end
+return found
+"""
+"""Read items by key. `KEYS`: id, items. `ARGV`: store id, highest count seen, and the keys."""
+
+WITH_STATE = f"""{_SAME}
+local found = {{}}
+for at = 2, #KEYS do
+  if redis.call('HEXISTS', KEYS[at], 'payload') == 1 then found[#found + 1] = KEYS[at] end
+end
+return found
+"""
+"""Return the keys of the rows that have a state. `KEYS`: id, and the rows. `ARGV`: store id."""
 
 FORGET = """
 for at = 2, #KEYS do

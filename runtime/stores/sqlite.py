@@ -21,7 +21,7 @@ import contextlib
 import queue
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from time import monotonic, thread_time
@@ -32,7 +32,20 @@ from ringcast.errors import NOT_SENT, StoreError
 from .commit_pace import CommitPace
 from .interfaces import Claim, Claimed, Told, Write, Written, settle
 from .sqlite_file import CHECKPOINT, SQLiteFile
-from .sqlite_jobs import Answer, Job, claiming, due, prune, replying, store_id, writing
+from .sqlite_jobs import (
+    PRUNE_SLICE,
+    Answer,
+    Job,
+    claiming,
+    due,
+    find_items,
+    ids,
+    items,
+    prune,
+    replying,
+    store_id,
+    writing,
+)
 
 __all__ = ["SQLiteStore"]
 
@@ -50,6 +63,9 @@ SINGLES_BEFORE_IMMEDIATE = 8
 
 PAGES = 512
 """Maximum estimated pages in an inline commit."""
+
+SHORT_READ = 8
+"""Maximum items in a read that may run inline."""
 
 ALONE = 0.002
 """Seconds per tick during which one row may be written inline repeatedly."""
@@ -110,7 +126,7 @@ class SQLiteStore:
             except StoreError:
                 self._thread = None
                 raise
-        return await self._do(store_id, writes=False)
+        return await self._do(store_id)
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
@@ -139,11 +155,38 @@ class SQLiteStore:
 
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
         """See `Store`."""
-        return await self._do(partial(due, before, after, limit), writes=False)
+        return await self._do(partial(due, before, after, limit))
+
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore`."""
+        return await self._do(partial(items, id, after, limit), is_short=limit <= SHORT_READ)
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore`."""
+        return await self._do(partial(find_items, id, keys), is_short=len(keys) <= SHORT_READ)
+
+    async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
+        """See `ListingStore`."""
+        first = prefix
+        while True:
+            rows = [row for row in await self._do(partial(ids, first, limit)) if row[0].startswith(prefix)]
+            if page := [id for id, has_state in rows if has_state]:
+                yield page
+            if len(rows) < limit:
+                return
+            first = rows[-1][0] + "\x01"  # the next possible id
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
-        return await self._do(partial(prune, now), writes=True)
+        total = 0
+        while True:
+            done: asyncio.Future[int] = self._future()
+            self._submit(Job(partial(prune, now), partial(settle, done), PRUNE_SLICE // 2, is_short=False))
+            count = await done
+            total += count
+            if count < PRUNE_SLICE:
+                return total
+            await asyncio.sleep(max(self._file.last, 0.005))  # other processes poll for the lock, so leave it free
 
     async def close(self) -> None:
         """See `Store`."""
@@ -156,10 +199,10 @@ class SQLiteStore:
             await self._ended
             thread.join()  # the thread is already exiting, so this returns promptly
 
-    async def _do(self, work: Callable[[sqlite3.Connection], T], *, writes: bool) -> T:
-        """Run a potentially slow function on the worker thread."""
+    async def _do(self, work: Callable[[sqlite3.Connection], T], *, writes: bool = False, is_short: bool = False) -> T:
+        """Run a function as a `Job`, by default on the worker thread."""
         done: asyncio.Future[T] = self._future()
-        self._submit(Job(work, partial(settle, done), int(writes), is_short=False))
+        self._submit(Job(work, partial(settle, done), int(writes), is_short=is_short))
         return await done
 
     def _future(self) -> asyncio.Future[Any]:

@@ -19,11 +19,15 @@ if TYPE_CHECKING:
 
 __all__ = [
     "PARAMETERS",
+    "PRUNE_SLICE",
     "TABLES",
     "Answer",
     "Job",
     "claiming",
     "due",
+    "find_items",
+    "ids",
+    "items",
     "prune",
     "replying",
     "store_id",
@@ -31,6 +35,12 @@ __all__ = [
     "write_rows",
     "writing",
 ]
+
+PRUNE_SLICE = 250
+"""Maximum expired replies deleted in one transaction, during which all saves to the file wait."""
+
+_KEYS_MAX = 512
+"""Maximum keys per query. Before SQLite 3.32, a statement has at most 999 parameters."""
 
 _PAGE = 4096
 TABLES = (
@@ -46,6 +56,8 @@ TABLES = (
     """CREATE TRIGGER IF NOT EXISTS ringcast_unclaimed AFTER INSERT ON ringcast_state WHEN new.view < 0
         BEGIN SELECT RAISE(ABORT, 'a row is written that nobody has claimed'); END""",
     "CREATE TABLE IF NOT EXISTS ringcast_store (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL)",
+    """CREATE TABLE IF NOT EXISTS ringcast_item (
+        id TEXT NOT NULL, key TEXT NOT NULL, value BLOB NOT NULL, PRIMARY KEY (id, key)) WITHOUT ROWID""",
     PADDING_TABLE,
 )
 _CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES (?, 1, ?, ?, ?)
@@ -59,6 +71,8 @@ _KEEP = """DELETE FROM ringcast_reply WHERE id = ? AND ver <= coalesce(
     (SELECT ver FROM ringcast_reply WHERE id = ? ORDER BY ver DESC LIMIT 1 OFFSET ?), -1)"""
 _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < ? AND (due, id) > (?, ?)
     ORDER BY due, id LIMIT ?"""
+_PRUNE = """DELETE FROM ringcast_reply WHERE (id, key) IN (
+    SELECT id, key FROM ringcast_reply WHERE expires <= ? LIMIT ?)"""
 
 
 _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, due, lineage, view, owner) VALUES {}
@@ -88,7 +102,7 @@ class Job:
     is_short: bool = True
     """Whether the job touches only a few rows, so that it may run on the loop's thread."""
     row: Write | None = None
-    """The write, if the job is a plain write without replies. Such writes can share a statement."""
+    """The write, if the job is a plain write without replies or items. Such writes can share a statement."""
 
 
 Answer = tuple[Told[Any], Any, "StoreError | None"]
@@ -118,7 +132,10 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     pages = 1 + len(write.payload or b"") // _PAGE
     if write.due is not None:
         pages += 2
-    if not write.replies:
+    if write.items:
+        size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
+        pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
+    elif not write.replies:
         return Job(_nothing, callback, pages, _is_unknown, True, write)
     return Job(partial(write_row, write), callback, pages + 3 * len(write.replies), _is_unknown)
 
@@ -142,8 +159,30 @@ def due(
 
 
 def prune(now: float, connection: sqlite3.Connection) -> int:
-    """Delete expired replies and return their number."""
-    return connection.execute("DELETE FROM ringcast_reply WHERE expires <= ?", (now,)).rowcount
+    """Delete up to `PRUNE_SLICE` expired replies and return their number."""
+    return connection.execute(_PRUNE, (now, PRUNE_SLICE)).rowcount
+
+
+def items(id: str, after: str | None, limit: int, connection: sqlite3.Connection) -> list[tuple[str, bytes]]:
+    """Return a page of a row's items."""
+    statement = "SELECT key, value FROM ringcast_item WHERE id = ? AND key > ? ORDER BY key LIMIT ?"
+    return connection.execute(statement, (id, after or "", limit)).fetchall()
+
+
+def find_items(id: str, keys: Sequence[str], connection: sqlite3.Connection) -> dict[str, bytes]:
+    """Return the items of a row that have one of these keys."""
+    found: dict[str, bytes] = {}
+    for start in range(0, len(keys), _KEYS_MAX):
+        part = keys[start : start + _KEYS_MAX]
+        statement = f"SELECT key, value FROM ringcast_item WHERE id = ? AND key IN ({','.join('?' * len(part))})"
+        found.update(connection.execute(statement, (id, *part)))
+    return found
+
+
+def ids(first: str, limit: int, connection: sqlite3.Connection) -> list[tuple[str, bool]]:
+    """Return a sorted page of row ids from `first` on, each with whether the row has a state."""
+    statement = "SELECT id, typeof(payload) <> 'null' FROM ringcast_state WHERE id >= ? ORDER BY id LIMIT ?"
+    return connection.execute(statement, (first, limit)).fetchall()
 
 
 def _nothing(connection: sqlite3.Connection) -> None:
@@ -155,11 +194,13 @@ def _is_unknown(why: str) -> Written:
 
 
 def write_row(write: Write, connection: sqlite3.Connection) -> Written:
-    """Write one row and its replies."""
+    """Write one row with its replies and items."""
     parts = write.op_id, write.schema, write.payload, write.due, write.id, write.ver
     if connection.execute(_WRITE, parts).rowcount:
         if write.replies:
             _remember(connection, write)
+        if write.items:
+            _change_items(connection, write)
         return COMMITTED
     return _found(write, connection)
 
@@ -189,3 +230,11 @@ def _remember(connection: sqlite3.Connection, write: Write) -> None:
     connection.executemany(_REMEMBER, [(write.id, one.key, ver, one.reply, one.expires) for one in write.replies])
     if write.keep is not None:
         connection.execute(_KEEP, (write.id, write.id, write.keep))
+
+
+def _change_items(connection: sqlite3.Connection, write: Write) -> None:
+    changes = dict(write.items).items()
+    if kept := [(write.id, key, value) for key, value in changes if value is not None]:
+        connection.executemany("INSERT OR REPLACE INTO ringcast_item (id, key, value) VALUES (?, ?, ?)", kept)
+    if deleted := [(write.id, key) for key, value in changes if value is None]:
+        connection.executemany("DELETE FROM ringcast_item WHERE id = ? AND key = ?", deleted)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ringcast.errors import NOT_SENT, StoreError
@@ -88,6 +89,16 @@ class SimulatedStore(MemoryStore):
         """See `Store`."""
         await self._reach()
         return await super().reply(id, key, now)
+
+    async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore`."""
+        await self._reach()
+        return await super().items(id, after, limit)
+
+    async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore`."""
+        await self._reach()
+        return await super().find_items(id, keys)
 
     async def _write(self, write: Write) -> Written:
         before = self._version_of(write.id)

@@ -11,7 +11,19 @@ import pytest
 
 from benchmarks.chaos.writes import stale_writes
 from ringcast.errors import NOT_SENT, StaleActivation, StoreError
-from ringcast.runtime.stores import Claim, Claimed, Outcome, Reply, Store, Told, Write, Written, commit
+from ringcast.runtime.stores import (
+    Claim,
+    Claimed,
+    Outcome,
+    Reply,
+    Store,
+    Told,
+    Write,
+    Written,
+    commit,
+    with_items,
+    with_listing,
+)
 from ringcast.runtime.stores.interfaces import COMMITTED, FENCED
 
 STALE = 10_000
@@ -275,3 +287,59 @@ async def test_of_writes_at_once_one_that_is_refused_harms_no_other(store: Store
         assert refused.outcome is Outcome.FENCED
     answers = await asyncio.gather(*looks, return_exceptions=True)
     assert [one for one in answers if one is not None and getattr(one, "certainty", None) is not NOT_SENT] == []
+
+
+async def test_items_are_committed_and_fenced_with_their_row(store: Store) -> None:
+    kept, ver = with_items(store), (await claimed(store)).ver
+    assert await kept.items("a", None, 10) == []
+    first = write(ver, items=(("x", b"1"), ("y", b""), ("z", b"\x00\xff"), ("missing", None)))
+    assert [await store.write(first), await store.write(first)] == [COMMITTED, COMMITTED]
+    assert await store.write(write(ver, items=(("x", b"stale"), ("y", None)))) == FENCED
+    assert await kept.items("a", None, 10) == [("x", b"1"), ("y", b""), ("z", b"\x00\xff")]
+    changes = ("x", None), ("x", b"2"), ("z", b"3"), ("z", None)
+    reply = Reply("key", b"reply", time.time() + 600)
+    assert await store.write(write(ver + 1, None, items=changes, replies=(reply,), keep=5)) == COMMITTED
+    assert await kept.find_items("a", ["z", "x", "y"]) == {"x": b"2", "y": b""}
+    assert await store.reply("a", "key", time.time()) == b"reply"
+    assert await kept.find_items("b", ["x"]) == await kept.find_items("a", []) == {}
+
+
+async def test_items_come_in_pages_sorted_by_code_point(store: Store) -> None:
+    keys = ["a", "B", "a b", "ab", "_", "'; --", "(", "+", "é", "\uffff", "\U0001f600", *map(str, range(1100))]
+    await store.write(write((await claimed(store)).ver, items=tuple((key, key.encode()) for key in keys)))
+    found: list[tuple[str, bytes]] = []
+    while page := await with_items(store).items("a", found[-1][0] if found else None, 185):
+        assert len(page) <= 185
+        found += page
+    assert found == [(key, key.encode()) for key in sorted(keys)]
+    assert await with_items(store).find_items("a", keys) == dict(found)
+
+
+async def test_grouped_writes_change_only_their_own_items(store: Store) -> None:
+    ids = [str(number) for number in range(12)]
+    for id in ids:
+        await store.write(write((await claimed(store, id)).ver, id=id, items=(("old", b""),)))
+    writes = [write(1 + int(id) % 2, id=id, items=(("old", None), ("new", id.encode()))) for id in ids]
+    assert await asyncio.gather(*map(store.write, writes)) == [FENCED, COMMITTED] * 6
+    for id in ids:
+        assert await with_items(store).items(id, None, 9) == [("new", id.encode()) if int(id) % 2 else ("old", b"")]
+
+
+@pytest.mark.parametrize("prefix", ['["a.B",', "%_*?\\é"])
+async def test_rows_with_a_state_are_listed_by_prefix(store: Store, prefix: str) -> None:
+    ids = [prefix, *(f"{prefix}{number}" for number in range(7))]
+    for id in [*ids, '["a.b",1', '["a.BC",1', "%_xy\\é", "zzz"]:
+        await store.write(write((await claimed(store, id)).ver, b"", id))
+    await claimed(store, f"{prefix}0 never written")
+    await store.write(write(2, None, ids.pop(3)))
+    pages = [page async for page in with_listing(store).ids(prefix, 2)]
+    assert sorted(id for page in pages for id in page) == ids
+    assert {len(page) for page in pages} <= {1, 2}
+
+
+async def test_pruning_deletes_more_replies_than_fit_one_slice(store: Store) -> None:
+    now = time.time()
+    replies = (*(Reply(str(number), b"", 1.0) for number in range(2100)), Reply("fresh", b"yes", now + 600))
+    await store.write(write((await claimed(store)).ver, replies=replies))
+    assert await store.prune(now) == (0 if store.name.startswith("redis") else 2100)
+    assert await store.reply("a", "fresh", now) == b"yes"

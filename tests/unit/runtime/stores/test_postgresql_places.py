@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from benchmarks.postgresql_pair import pgbouncer, said
 from benchmarks.servers import NoServer
 from ringcast.errors import ConfigError, StoreError
-from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at
+from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at, with_items
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 from tests.unit.runtime.stores.proxy import proxy_before
@@ -226,3 +226,20 @@ async def test_through_pgbouncer(postgresql: Server, mode: str, level: str) -> N
             await store.close()
         with pytest.raises(ConfigError, match="options"):
             await opened(f"{bouncer.address}?options=-csearch_path%3Dpublic")
+
+
+async def test_a_role_that_may_not_create_tables_needs_an_administrator_only_for_items(postgresql: Server) -> None:
+    await empty(postgresql.address)
+    await (await opened(postgresql.address)).close()
+    said(postgresql, "CREATE ROLE upgraded LOGIN")
+    said(postgresql, "GRANT ALL ON ringcast_state, ringcast_reply, ringcast_store TO upgraded")
+    store = with_items(await opened(postgresql.address.replace("ringcast@", "upgraded@")))
+    await use(store)
+    await store.claim(Claim("b", "one", 1, "node"))
+    write = Write("b", 1, os.urandom(16), 1, None, items=(("key", b"value"),))
+    with pytest.raises(StoreError, match="the role upgraded may not create or use") as caught:
+        await store.write(write)
+    said(postgresql, caught.value.args[0].partition("run:")[2])
+    await commit(store, write, 5.0)
+    assert await store.items("b", None, 2) == [("key", b"value")]
+    await store.close()

@@ -1,0 +1,114 @@
+"""The SQL statements of the PostgreSQL store, and their parameters for writes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .interfaces import Write
+from .postgresql_tables import DURABLY
+
+STORE_ID = "%STORE-ID%"
+"""Placeholder for the store's id in statements; see `PostgreSQLStore._text`."""
+
+_IS_OURS = f"(SELECT id FROM ringcast_store) = '{STORE_ID}'"
+"""SQL condition that prevents writing to a store other than the one that was opened."""
+
+CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
+    SELECT $1::text, 1, $2::text, $3::bigint, $4::text WHERE {_IS_OURS}
+    ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
+    owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view
+    RETURNING ver, schema, payload, {DURABLY}"""
+_UPDATE = f"""UPDATE ringcast_state SET ver = ver + 1, op_id = $3, schema = $4, payload = $5, due = $6
+    WHERE id = $1 AND ver = $2 AND {_IS_OURS} RETURNING ver, id, op_id, {DURABLY}"""
+_WRITTEN = f"WITH written AS ({_UPDATE})"
+_REMEMBER = f"""{_WRITTEN},
+    remembered AS (
+        INSERT INTO ringcast_reply (id, key, ver, reply, expires)
+        SELECT $1, one.key, written.ver, one.reply, one.expires
+        FROM written, unnest($7::text[], $8::bytea[], $9::float8[]) AS one (key, reply, expires)
+        ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
+# The DELETE does not see the replies that this statement inserts, so the offset leaves room for them.
+_REMEMBER_AND_FORGET = f"""{_REMEMBER},
+    forgotten AS (
+        DELETE FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[]) AND EXISTS (SELECT FROM written)
+        AND ver <= coalesce((
+            SELECT ver FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[])
+            ORDER BY ver DESC LIMIT 1 OFFSET greatest($10::int - cardinality($7::text[]), 0)), -1))"""
+_ALL_WRITES = f"""WITH written AS (
+        UPDATE ringcast_state AS s SET ver = s.ver + 1, op_id = a.op_id, schema = a.schema, payload = a.payload,
+            due = a.due
+        FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[])
+            AS a (id, ver, op_id, schema, payload, due)
+        WHERE s.id = a.id AND s.ver = a.ver AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id),
+    remembered AS (
+        INSERT INTO ringcast_reply (id, key, ver, reply, expires)
+        SELECT written.id, one.key, written.ver, one.reply, one.expires
+        FROM written JOIN unnest($7::bytea[], $8::text[], $9::bytea[], $10::float8[])
+            AS one (op_id, key, reply, expires) ON one.op_id = written.op_id
+        ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
+FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
+    RETURNING op_id, {DURABLY}"""
+VERSIONS = """SELECT (SELECT id FROM ringcast_store) AS store, a.id, s.ver
+    FROM unnest($1::text[]) AS a (id) LEFT JOIN ringcast_state AS s ON s.id = a.id"""
+ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key)
+    JOIN ringcast_reply AS r ON r.id = a.id AND r.key = a.key"""
+FOUND_REPLIES = f"""UPDATE ringcast_reply AS r SET expires = r.expires
+    FROM unnest($1::text[], $2::text[]) AS a (id, key) WHERE r.id = a.id AND r.key = a.key
+    RETURNING r.id, r.key, r.reply, r.expires, {DURABLY}"""
+DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < $1 AND (due, id) > ($2, $3)
+    ORDER BY due, id LIMIT $4"""
+PRUNE = """DELETE FROM ringcast_reply WHERE expires <= $1 AND ctid = ANY (ARRAY(
+    SELECT ctid FROM ringcast_reply WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED))"""
+# The index of ids has the database's collation, in which the ids with one prefix need not be adjacent.
+IDS = """SELECT max(id) AS last, array_agg(id) FILTER (WHERE has_state AND left(id, length($1::text)) = $1) AS ids
+    FROM (SELECT id, payload IS NOT NULL AS has_state FROM ringcast_state WHERE id > $2 ORDER BY id LIMIT $3) AS part"""
+ITEMS = "SELECT key, value FROM ringcast_item WHERE id = $1 AND key > $2 ORDER BY key LIMIT $3"
+# LATERAL with LIMIT forces one index lookup per key. A plan cached while the table was small would scan all items.
+FIND_ITEMS = """SELECT one.key, found.value FROM unnest($2::text[]) AS one (key),
+    LATERAL (SELECT value FROM ringcast_item WHERE id = $1 AND key = one.key LIMIT 1) AS found"""
+_CHANGE_ITEMS = """,
+    changed AS (
+        SELECT written.id, one.key, one.value
+        FROM written JOIN unnest(${}::bytea[], ${}::text[], ${}::bytea[]) AS one (op_id, key, value) USING (op_id)),
+    kept AS (
+        INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed WHERE value IS NOT NULL
+        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value),
+    deleted AS (
+        DELETE FROM ringcast_item WHERE ctid = ANY (ARRAY(
+            SELECT (SELECT i.ctid FROM ringcast_item AS i WHERE i.id = changed.id AND i.key = changed.key)
+            FROM changed WHERE value IS NULL)))"""
+
+
+def writing(write: Write) -> tuple[str, list[Any]]:
+    """Return the statement and parameters of one write. The statement returns the new version, unless it is fenced."""
+    parts: list[Any] = [write.id, write.ver, write.op_id, write.schema, write.payload, write.due]
+    steps = _WRITTEN
+    if write.replies or write.keep is not None:
+        steps, replies = _REMEMBER, write.replies
+        parts += [[one.key for one in replies], [one.reply for one in replies], [one.expires for one in replies]]
+        if write.keep is not None:
+            steps = _REMEMBER_AND_FORGET
+            parts.append(write.keep)
+    elif not write.items:
+        return _UPDATE, parts
+    return f"{steps}{_item_steps([write], parts)} SELECT ver FROM written", parts
+
+
+def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:
+    """Return the statement and parameters of a group of writes. The statement returns the committed `op_id`s."""
+    in_order = sorted(writes, key=lambda write: write.id)  # a fixed lock order avoids deadlocks
+    replies = [(write.op_id, one.key, one.reply, one.expires) for write in writes for one in write.replies]
+    names = "id", "ver", "op_id", "schema", "payload", "due"
+    parts = [[getattr(write, name) for write in in_order] for name in names]
+    parts += [[one[number] for one in replies] for number in range(4)]
+    result = f"SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"  # a subquery runs once, not once per row
+    return f"{_ALL_WRITES}{_item_steps(writes, parts)} {result}", parts
+
+
+def _item_steps(writes: list[Write], parts: list[Any]) -> str:
+    """Return the steps that change the writes' items, if there are any, and append their parameters to `parts`."""
+    items = [(write.op_id, *item) for write in writes if write.items for item in dict(write.items).items()]
+    if not items:
+        return ""
+    parts += zip(*items, strict=True)
+    return _CHANGE_ITEMS.format(len(parts) - 2, len(parts) - 1, len(parts))
