@@ -496,6 +496,14 @@ class DurableCell(Cell):
         """See `Context.save`."""
         await self._save(self._open("save()"))
 
+    async def save_items(self, items: tuple[tuple[str, bytes | None], ...]) -> None:
+        """Save the state now, in one write with changes to the row's items; see `commit` for errors."""
+        self._open("save()")
+        payload = self._packed(self.actor)  # type: ignore[arg-type]
+        write = self._next_write(payload)._replace(items=items)
+        await self.commit(write)
+        self._saved, self._is_stored = payload, write.payload is not None
+
     async def delete_state(self) -> None:
         """See `Context.delete_state`."""
         transaction = self._open("delete_state()")

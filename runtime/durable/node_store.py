@@ -22,7 +22,7 @@ from ringcast.logger import get_logger
 from ...actors.actor import ActorType, imported_types
 from ...actors.durable import DurableActor
 from ...actors.ref import is_spawned
-from ..stores import Claim, Claimed, Store, Told, Write, Written, commit
+from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items
 from .row_format import RowFormat
 from .row_names import actor_of_row, row_id
 from .state_format import StateForm
@@ -271,6 +271,11 @@ class NodeStore:
         self._counts["state_replays"] += found is not None
         return found
 
+    def item_store(self) -> ItemStore:
+        """Return the store, to read the items of a claimed row; see `with_items`."""
+        assert self._made is not None, "a claim has opened the store"
+        return with_items(self._made)
+
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
         return dict(self._counts)
@@ -344,12 +349,18 @@ class NodeStore:
                 await self._look_for_due(store)
                 if monotonic() > prune_at:
                     prune_at = monotonic() + PRUNE_INTERVAL
-                    await store.prune(time.time())
+                    self._host.background(self._prune(store))  # it may take minutes, and must not delay reminders
             except StoreError as error:
                 self._log.warning("the query for due reminders failed", error=str(error))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await self._look_again.wait()
+
+    async def _prune(self, store: Store) -> None:
+        try:
+            await store.prune(time.time())
+        except StoreError as error:
+            self._log.warning("expired replies could not be deleted", error=str(error))
 
     async def _look_for_due(self, store: Store) -> None:
         kinds = self._host.kinds
