@@ -1,0 +1,183 @@
+"""Simulated worker processes and files for tasks.
+
+A function is called in the node's process, at the moment when its task begins. The time that it spends in a simulated
+`time.sleep` does not block the node's loop, but delays the task's result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from ..tasks.execution import (
+    BEGUN,
+    Death,
+    Event,
+    Order,
+    Refused,
+    Report,
+    detached_ref,
+    dump_result,
+    load_call,
+    load_function,
+)
+from ..tasks.files import Files
+from ..tasks.jobs import ERROR_BYTES, Payload
+from ..tasks.packing import Packer
+
+if TYPE_CHECKING:
+    from .world import World
+
+CORES, MEMORY = 2, 8 << 30
+"""Of every simulated machine."""
+
+CALL_SECONDS = 1e-4
+"""The time of a task that does not sleep."""
+
+
+class VirtualFiles(Files):
+    """`Files` in memory."""
+
+    def __init__(self) -> None:
+        """Start empty."""
+        super().__init__(())
+        self.contents: dict[str, bytearray] = {}
+
+    def create(self, handle: str) -> None:
+        """Create an empty file."""
+        self.contents[handle] = bytearray()
+
+    def write(self, handle: str, offset: int, parts: Iterable[bytes | memoryview]) -> None:
+        """Write at the end of a file."""
+        self._content(handle)[offset:] = b"".join(parts)
+
+    def read(self, handle: str) -> bytearray:
+        """Return a writable copy."""
+        return self._content(handle).copy()
+
+    def view(self, handle: str) -> memoryview:
+        """Return a read-only copy."""
+        return memoryview(self.read(handle)).toreadonly()
+
+    def has(self, handle: str) -> bool:
+        """Return whether the file exists."""
+        return handle in self.contents
+
+    def remove(self, handle: str) -> None:
+        """Remove a file if it exists."""
+        self.contents.pop(handle, None)
+
+    def _content(self, handle: str) -> bytearray:
+        if handle not in self.contents:
+            raise FileNotFoundError(handle)
+        return self.contents[handle]
+
+
+class VirtualWorker:
+    """A `Worker` for one order."""
+
+    def __init__(self, world: World, packer: Packer) -> None:
+        """Belong to the running loop."""
+        assert world.current is not None
+        self.position = -1
+        self._loop, self._packer = world.current, packer
+        self._events: asyncio.Queue[Event] = asyncio.Queue()
+        self._results: list[tuple[Payload, int]] = []
+        self._running: asyncio.TimerHandle | None = None
+
+    def start(self, order: Order) -> None:
+        """Begin the first task."""
+        self._order, self._end, self._since = order, len(order.payloads), self._loop.time()
+        self._begin_next()
+
+    async def next_event(self) -> Event:
+        """Wait for the next event."""
+        return await self._events.get()
+
+    def cut(self) -> None:
+        """Report the results so far, and give back the tasks that have not begun."""
+        if self._running is not None:
+            self._end = self.position + 1
+            self._report(1)
+
+    def interrupt(self, position: int) -> None:
+        """End the running task with `CancelledError`."""
+        if position == self.position and self._stop():
+            self._finish(self._packer.dump_error(asyncio.CancelledError()), ERROR_BYTES)
+
+    def kill(self) -> None:
+        """Die, losing the results that have not been reported."""
+        if self._stop():
+            self._events.put_nowait(Death("was killed by signal 9 (SIGKILL)"))
+
+    def _stop(self) -> bool:
+        running, self._running = self._running, None
+        if running is not None:
+            running.cancel()
+        return running is not None
+
+    def _begin_next(self) -> None:
+        self.position += 1
+        order, packer, lead = self._order, self._packer, self._loop.lead
+        try:
+            call = load_call(packer, order, load_function(packer, order), order.payloads[self.position])
+            if order.timeout is not None:
+                self._events.put_nowait(BEGUN)
+            result, is_error = call[0](*call[1], **call[2]), False
+        except Refused as refused:
+            self._report(1)
+            self._events.put_nowait(refused.args[0])
+            return
+        except (Exception, SystemExit) as error:
+            result, is_error = packer.dump_error(error), True
+        seconds, self._loop.lead = self._loop.lead - lead, lead
+        self._running = self._loop.call_later(seconds + CALL_SECONDS, self._returned, result, is_error)
+
+    def _returned(self, result: object, is_error: bool) -> None:
+        self._running, size = None, ERROR_BYTES
+        if not is_error:
+            try:
+                result, size, _, file = dump_result(self._packer, self._order, result)
+                if file is not None:
+                    self._end = self.position + 1
+            except Exception as error:
+                result = self._packer.dump_error(error)
+        self._finish(result, size)
+
+    def _finish(self, result: Payload, size: int) -> None:
+        self._results.append((result, size))
+        if self.position + 1 < self._end:
+            self._begin_next()
+        else:
+            self._report(0)
+
+    def _report(self, remaining: int) -> None:
+        results, self._results, now = self._results, [], self._loop.time()
+        payloads, size = [payload for payload, _ in results], sum(size for _, size in results)
+        self._events.put_nowait(Report(payloads, size, now - self._since, remaining))
+        self._since = now
+
+
+class VirtualPool:
+    """The substitute for `WorkerPool`. A story can kill the workers in `busy`."""
+
+    def __init__(self, world: World, node: str, data_dir: str | None) -> None:
+        """Start without workers."""
+        self.files = VirtualFiles()
+        self.busy: list[VirtualWorker] = []
+        self._world, self._packer = world, Packer(node, self.files, detached_ref)
+
+    async def acquire(self, slots: int, most: int) -> VirtualWorker:
+        """Return a new worker."""
+        self.busy.append(VirtualWorker(self._world, self._packer))
+        return self.busy[-1]
+
+    def release(self, worker: VirtualWorker, *, is_usable: bool) -> None:
+        """End a worker."""
+        self.busy.remove(worker)
+        worker.kill()
+
+    async def stop(self) -> None:
+        """Remove all files."""
+        self.files.contents.clear()

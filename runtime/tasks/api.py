@@ -1,0 +1,233 @@
+"""`submit`, `map`, `put`, `executor` and `tasks`: the methods that `Node`, `Client` and `Tasks` share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
+
+from ringcast.errors import NOT_SENT, MailboxFull
+
+from .dispatcher import Dispatcher
+from .executor import TaskExecutor
+from .jobs import Failed, TaskOptions
+from .kept import Kept
+from .options import TaskKeywords, check_function, checked_options, declaration_of
+from .results import Results
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+WAITING_MAX = 100_000
+"""The number of waiting tasks from which `submit` is refused."""
+
+
+class _Submission:
+    """The `Sink` of one `submit`."""
+
+    __slots__ = ("_dispatcher", "_outcome", "is_cancelled")
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._outcome: asyncio.Future[Any] = dispatcher.loop.create_future()
+        self.is_cancelled = False
+
+    def begin(self) -> bool:
+        return not (self.is_cancelled or self._outcome.cancelled())
+
+    def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
+        if not self._outcome.done():
+            self._outcome.set_result(outcomes[0])
+
+    async def result(self) -> Any:
+        outcome = await self._outcome
+        if type(outcome) is Failed:
+            raise outcome.error
+        return self._dispatcher.packing.load(outcome)
+
+    def on_done(self, task: asyncio.Task[Any]) -> None:
+        if task.cancelled():
+            self._dispatcher.cancel(self)
+
+
+class TaskMethods:
+    """Runs functions on the cluster."""
+
+    _task_keywords: dict[str, Any] = {}  # noqa: RUF012 (never mutated)
+    _task_options = TaskOptions()
+
+    def _task_dispatcher(self) -> Dispatcher:
+        """Return the dispatcher, or raise `NodeStopped`."""
+        raise NotImplementedError
+
+    @overload
+    def submit(self, fn: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
+    @overload
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
+    @overload
+    def submit(self, fn: Callable[..., R], kept: Kept[Any], /, *args: object, **kwargs: object) -> asyncio.Task[R]: ...
+    def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> asyncio.Task[Any]:
+        """Run ``fn(*args, **kwargs)`` on any node, and return an asyncio task for its result.
+
+        A plain function runs in a worker process, and an ``async def`` function on a node's event loop. If its worker
+        or node is lost, it runs again. The arguments are copied now. Cancelling the returned task cancels the function.
+
+        Raises:
+            CodecError: If the function or an argument cannot be serialized.
+            MailboxFull: If 100,000 tasks are waiting already.
+
+        Example:
+            ```python
+            total = await node.submit(simulate, 42)
+            ```
+        """
+        options, dispatcher = self._options_for(fn), self._on_loop()
+        if dispatcher.waiting >= WAITING_MAX:
+            what = f"{WAITING_MAX} submitted tasks are waiting already: use map(fn, items), which reads items as needed"
+            raise MailboxFull(what, certainty=NOT_SENT)
+        submission = _Submission(dispatcher)
+        span = dispatcher.packing.call(fn, args, kwargs, options, submission)
+        result = dispatcher.loop.create_task(submission.result(), name=span.job.name)
+        result.add_done_callback(submission.on_done)
+        dispatcher.add(span)
+        return result
+
+    @overload
+    def map(
+        self,
+        fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
+        items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+        /,
+        *,
+        ordered: bool = True,
+        return_exceptions: Literal[False] = False,
+        progress: bool | str = False,
+    ) -> Results[R]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
+        items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+        /,
+        *,
+        ordered: bool = True,
+        return_exceptions: bool,
+        progress: bool | str = False,
+    ) -> Results[R | BaseException]: ...
+    def map(
+        self,
+        fn: Any,
+        items: Any,
+        /,
+        *,
+        ordered: bool = True,
+        return_exceptions: bool = False,
+        progress: bool | str = False,
+    ) -> Results[Any]:
+        """Run `fn` on each item, as many at a time as the cluster has slots.
+
+        Args:
+            fn: A function of one argument. It travels once to each node, with what it closes over.
+            items: Read as they are needed, so they may be endless.
+            ordered: Whether results come in the order of the items, and not as they finish.
+            return_exceptions: Whether an exception is returned as a result. Otherwise it is raised in its item's place,
+                and the rest is cancelled.
+            progress: True or a label shows a bar on a terminal, and logs a line every 10 s elsewhere.
+
+        Example:
+            ```python
+            sizes = await node.map(measure, paths)
+            async for image in node.map(render, scenes):
+                ...
+            ```
+        """
+        options, dispatcher = self._options_for(fn), self._on_loop()
+        return Results(dispatcher, dispatcher.packing.job(fn, options), items, ordered, return_exceptions, progress)
+
+    async def put(self, value: T) -> Kept[T]:
+        """Keep a copy of a value on this node. As an argument of tasks, it travels once to each other node."""
+        return self._on_loop().packing.put(value)
+
+    def executor(self) -> TaskExecutor:
+        """Return a `concurrent.futures.Executor` for tasks. Shutting it down leaves the node running.
+
+        Example:
+            ```python
+            await loop.run_in_executor(node.executor(), render, scene)
+            ```
+        """
+        return TaskExecutor(self._task_dispatcher(), self._options_for)
+
+    @overload
+    def tasks(self, *, keep: Literal[True], **options: Unpack[TaskKeywords]) -> KeepingTasks: ...
+    @overload
+    def tasks(self, *, keep: bool = False, **options: Unpack[TaskKeywords]) -> Tasks: ...
+    def tasks(self, **options: Any) -> Tasks:
+        """Return an object whose `submit`, `map` and `executor` use these options. They override those of `task`.
+
+        Keyword Args:
+            slots: The cores that one task uses; default 1. The worker's BLAS and OpenMP thread counts are set to it.
+            memory: The bytes that one task uses, counted against `NodeConfig.task_memory` but not enforced.
+            on: `Ring()` for any node (the default), `Labels(...)`, or `Local()`.
+            timeout: Seconds that one run may take, not counting the wait; then it fails with `CallTimeout`.
+            retries: How often a task runs again after a failure; default 3. With 0 it runs at most once.
+            retry_on: Exceptions of the function that are retried, as the loss of a worker or node always is.
+            keep: Whether a result stays on the node that computed it, and is returned as a `Kept`.
+
+        Raises:
+            ConfigError: If an option is unknown or invalid.
+
+        Example:
+            ```python
+            model = await node.tasks(slots=4, on=Labels(gpu="1")).submit(fit, table)
+            ```
+        """
+        return Tasks(self._task_dispatcher, self._task_keywords | options)
+
+    def _options_for(self, fn: object) -> TaskOptions:
+        check_function(fn)
+        declaration = declaration_of(fn)
+        if declaration is None or not declaration.given:
+            return self._task_options
+        return checked_options(declaration.given | self._task_keywords)
+
+    def _on_loop(self) -> Dispatcher:
+        dispatcher = self._task_dispatcher()
+        if asyncio._get_running_loop() is not dispatcher.loop:
+            raise RuntimeError("tasks are submitted on the node's event loop; other threads use node.executor()")
+        return dispatcher
+
+
+class Tasks(TaskMethods):
+    """`submit`, `map`, `put` and `executor` with the options that were given to `Node.tasks`."""
+
+    def __init__(self, dispatcher: Callable[[], Dispatcher], keywords: dict[str, Any]) -> None:
+        """Validate the options. Applications call `Node.tasks` instead."""
+        self._dispatcher = dispatcher
+        self._task_keywords, self._task_options = keywords, checked_options(keywords)
+
+    def _task_dispatcher(self) -> Dispatcher:
+        return self._dispatcher()
+
+
+if TYPE_CHECKING:
+
+    class KeepingTasks(Tasks):
+        """How type checkers see `Tasks` with ``keep=True``."""
+
+        def submit(  # type: ignore[override]
+            self, fn: Callable[..., Awaitable[R]] | Callable[..., R], /, *args: object, **kwargs: object
+        ) -> asyncio.Task[Kept[R]]:
+            """See `Node.submit`."""
+            ...
+
+        def map(  # type: ignore[override]
+            self,
+            fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
+            items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+            /,
+            **options: bool | str,
+        ) -> Results[Kept[R]]:
+            """See `Node.map`."""
+            ...

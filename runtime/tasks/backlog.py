@@ -1,0 +1,204 @@
+"""The submitter's scheduling rules: which tasks wait, who is offered them, and what goes into a chunk. Pure.
+
+Tasks with equal demands wait in one `Lane`, oldest first. A lane is offered to every member that could run it. An offer
+stands until it is withdrawn, or until a request is answered with nothing.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from .capacity import Capacity, Demand
+from .jobs import CHUNK_BYTES, Job, Span
+
+PREFER_SECONDS = 0.25
+"""For this long, a new lane is offered only to the node that holds its tasks' kept argument."""
+
+
+@dataclass(slots=True, eq=False)
+class Lane:
+    """The waiting tasks of one demand."""
+
+    number: int
+    demand: Demand
+    since: float
+    spans: deque[Span] = field(default_factory=deque[Span])
+    count: int = 0
+    offered: dict[str, None] = field(default_factory=dict[str, None])
+    has_warned: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Chunk:
+    """Tasks that were sent to a node together, and have no outcome yet.
+
+    Attributes:
+        done: How many tasks have been removed from the front.
+        by_value: The modules that were sent by value.
+        holds: Handles that keep the files of repacked payloads alive.
+    """
+
+    job: Job
+    spans: deque[Span]
+    since: float
+    done: int = 0
+    by_value: tuple[str, ...] = ()
+    holds: list[object] = field(default_factory=list[object])
+
+    def pop(self, count: int) -> list[Span]:
+        """Remove and return the first `count` tasks."""
+        self.done += count
+        return self._front(count)
+
+    def trim(self, count: int) -> list[Span]:
+        """Keep the first `count` tasks, and return the others."""
+        kept = self._front(count)
+        rest, self.spans = list(self.spans), deque(kept)
+        return rest
+
+    def cancelled(self) -> list[list[int]]:
+        """Return the ranges of cancelled tasks, as positions in the chunk as it was sent."""
+        starts = itertools.accumulate((len(span.payloads) for span in self.spans), initial=self.done)
+        pairs = zip(self.spans, starts, strict=False)
+        return [[start, start + len(span.payloads)] for span, start in pairs if span.sink.is_cancelled]
+
+    def _front(self, count: int) -> list[Span]:
+        taken: list[Span] = []
+        while count > 0 and self.spans:
+            taken.append(_pop(self.spans, count))
+            count -= len(taken[-1].payloads)
+        return taken
+
+
+def _pop(spans: deque[Span], most: int) -> Span:
+    """Remove and return at most `most` tasks of the first span."""
+    span = spans.popleft()
+    if len(span.payloads) <= most:
+        return span
+    spans.appendleft(span.part(most))
+    return span.part(0, most)
+
+
+class Backlog:
+    """The waiting tasks of one node."""
+
+    def __init__(self) -> None:
+        """Start without tasks and without members."""
+        self.capacities: dict[str, Capacity] = {}
+        self.lanes: dict[int, Lane] = {}
+        self.count = self.submits = 0
+        """The number of waiting tasks, and of those among them that belong to no map."""
+        self.by_function: dict[str, tuple[int, float]] = {}
+        """For each function, how many tasks wait and about when the oldest was queued."""
+        self._by_demand: dict[Demand, Lane] = {}
+        self._numbers = itertools.count()
+
+    def add(self, span: Span, demand: Demand, now: float, *, is_first: bool = False) -> None:
+        """Queue tasks behind the others, or in front of them."""
+        lane = self._by_demand.get(demand)
+        if lane is None:
+            lane = self._by_demand[demand] = Lane(next(self._numbers), demand, now)
+            self.lanes[lane.number] = lane
+        (lane.spans.appendleft if is_first else lane.spans.append)(span)
+        self._count(lane, span, len(span.payloads))
+
+    def able(self, demand: Demand) -> list[str]:
+        """Return the members that can run tasks with this demand."""
+        return [
+            node
+            for node, capacity in self.capacities.items()
+            if (capacity.takes_code or not demand.sends_code)
+            and node not in demand.refused_by
+            and demand.suits(node, capacity)
+        ]
+
+    def width(self, demand: Demand) -> int:
+        """Return how many such tasks the cluster can run at once; at least 1."""
+        capacities = self.capacities
+        return max(1, sum(capacities[node].resources.fits(demand.needs) for node in self.able(demand)))
+
+    def offers(self, nodes: Iterable[str], now: float) -> Iterator[tuple[str, Lane]]:
+        """Record and yield the offers that are due to these nodes."""
+        for lane in self.lanes.values():
+            if lane.count and (new := [node for node in nodes if node not in lane.offered]):
+                able, prefers = self.able(lane.demand), lane.demand.prefers
+                is_reserved = prefers in able and now < lane.since + PREFER_SECONDS
+                for node in new:
+                    if node == prefers if is_reserved else node in able:
+                        lane.offered[node] = None
+                        yield node, lane
+
+    def take(self, number: int, node: str, now: float) -> Chunk | None:
+        """Answer a node's request for a chunk of a lane. None ends the offer."""
+        lane = self.lanes.get(number)
+        if lane is None:
+            return None
+        taken: deque[Span] = deque()
+        spans, room, space = lane.spans, 0, CHUNK_BYTES
+        is_able = node in self.able(lane.demand)
+        share = lane.count // (2 * self.width(lane.demand))
+        while is_able and spans and (not taken or (room and space > 0 and spans[0].job is taken[0].job)):
+            head = spans[0]
+            is_suspect = head.failures and len(head.payloads) == 1
+            if is_suspect and taken:
+                break
+            if not head.sink.begin():
+                self._count(lane, spans.popleft(), -len(head.payloads))
+                continue
+            if not taken:  # a task that has failed before runs alone, as it may kill its worker again
+                room = 1 if is_suspect else head.job.chunk_size(share)
+            span = _pop(spans, min(room, max(1, space // head.task_bytes)))
+            count = len(span.payloads)
+            room, space = room - count, space - count * span.task_bytes
+            self._count(lane, span, -count)
+            span.was_sent = True
+            taken.append(span)
+        if not taken:
+            lane.offered.pop(node, None)
+            return None
+        return Chunk(taken[0].job, taken, now)
+
+    def remove(self, lane: Lane, *, only_cancelled: bool = False) -> list[Span]:
+        """Remove and return a lane's tasks."""
+        spans, lane.spans = lane.spans, deque()
+        removed: list[Span] = []
+        for span in spans:
+            (removed if span.sink.is_cancelled or not only_cancelled else lane.spans).append(span)
+        for span in removed:
+            self._count(lane, span, -len(span.payloads))
+        return removed
+
+    def close_empty(self) -> list[Lane]:
+        """Remove and return the lanes without tasks. The caller withdraws their offers."""
+        empty = [lane for lane in self.lanes.values() if not lane.count]
+        for lane in empty:
+            del self.lanes[lane.number], self._by_demand[lane.demand]
+        return empty
+
+    def forget(self, node: str) -> None:
+        """Forget the offers to a node that is gone."""
+        for lane in self.lanes.values():
+            lane.offered.pop(node, None)
+
+    def is_refused(self, demand: Demand) -> bool:
+        """Return whether members suit a demand, but all of them refuse its tasks."""
+        return not self.able(demand) and any(itertools.starmap(demand.suits, self.capacities.items()))
+
+    def missing(self, demand: Demand) -> str:
+        """Say what no member has."""
+        needs = demand.needs
+        wanted = [f"slots={needs.slots}" if needs.slots else "room for async tasks"]
+        wanted += [f"memory={needs.memory}"] if needs.memory else []
+        wanted += [f"the label {name}={value}" for name, value in demand.labels]
+        return f"{'this node lacks' if demand.only else 'no member has'} {' with '.join(wanted)}"
+
+    def _count(self, lane: Lane, span: Span, change: int) -> None:
+        lane.count += change
+        self.count += change
+        self.submits += 0 if span.job.is_map else change
+        count, since = self.by_function.pop(span.job.name, (0, span.since))
+        if count + change:
+            self.by_function[span.job.name] = count + change, min(since, span.since) if change > 0 else span.since

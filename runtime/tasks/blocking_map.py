@@ -1,0 +1,141 @@
+"""`BlockingMap`: an executor's map, whose reader is a thread.
+
+A generator is advanced only on the caller's thread: it may block, or use something that is bound to that thread.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import math
+import threading
+from collections.abc import Iterable, Iterator, Sized
+from time import monotonic
+from typing import Any
+
+from .dispatcher import Dispatcher, refuse_on_loop
+from .jobs import Failed, Job
+from .mapping import MapRun
+
+READ_AHEAD = 64
+"""The least number of a generator's items to keep submitted, as more are read only when the caller returns."""
+
+_SEQUENCES = (list, tuple, range)
+
+
+class BlockingMap:
+    """One call of `TaskExecutor.map`."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        job: Job,
+        iterables: tuple[Iterable[Any], ...],
+        buffersize: int | None,
+        unfinished: dict[BlockingMap, None],
+    ) -> None:
+        """Start the map, which is listed in `unfinished` while it has tasks."""
+        self._is_finite = any(isinstance(one, Sized) for one in iterables)
+        self._is_read_on_loop = buffersize is None and all(type(one) in _SEQUENCES for one in iterables)
+        copies = [tuple(one) if one.__class__ is list else one for one in iterables]
+        self._items = zip(*copies, strict=False) if job.spreads else iter(copies[0])
+        self._buffersize, self._yielded = buffersize, 0
+        self._unfinished = unfinished
+        self._changed, self._reading = threading.Condition(), threading.Lock()
+        self._changes = 0
+        self._run = run = MapRun(dispatcher, job, self._on_change, is_ordered=True)
+        unfinished[self] = None
+        run.post(run.start, self._items if self._is_read_on_loop else None)
+        while run.count < READ_AHEAD and self._read():
+            pass
+
+    def results(self, deadline: float | None) -> Iterator[Any]:
+        """Yield the results. Closing the generator cancels the rest."""
+        run = self._run
+        try:
+            while True:
+                changes, is_finished = self._changes, run.is_finished
+                has_read = self._read()
+                if (taken := run.take()) is not None:
+                    yield from self._checked(*taken)
+                elif is_finished:
+                    break
+                elif deadline is not None and monotonic() >= deadline:
+                    raise TimeoutError(f"the map of {run.job.name} did not finish within its timeout")
+                elif not has_read:
+                    refuse_on_loop(run.dispatcher, "reading an executor's map", "`node.map(…)`")
+                    self._wait(changes, None if deadline is None else deadline - monotonic())
+            if run.is_cancelled:
+                raise concurrent.futures.CancelledError
+            if run.input_error is not None:
+                raise run.input_error
+        finally:
+            self.cancel()
+
+    def cancel(self) -> None:
+        """Cancel the remaining tasks."""
+        if not self._run.is_finished:
+            self._run.post(self._run.cancel)
+
+    def finish(self) -> None:
+        """Run the remaining items before a shutdown.
+
+        An input without a length may be endless. It is cut off if its reader has begun and then stopped, or when its
+        results reach the limit; the iterator raises at that point.
+        """
+        run = self._run
+        if self._is_finite:
+            run.limit = math.inf
+            run.post(run.wake)
+        while True:
+            changes = self._changes
+            if self._buffersize is not None:
+                run.end_input(None)  # as the standard executors do
+            elif not self._is_finite and (self._yielded or run.is_held):
+                run.end_input(RuntimeError("the executor was shut down before its map had read all items"))
+            if run.is_finished:
+                self._on_change()
+                return
+            if not self._read():
+                self._wait(changes, None)
+
+    def _checked(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
+        if has_failures or self._buffersize is not None:
+            return self._one_by_one(results)
+        self._yielded += len(results)
+        return iter(results)
+
+    def _one_by_one(self, results: list[Any]) -> Iterator[Any]:
+        for result in results:
+            if type(result) is Failed:
+                raise result.error
+            self._yielded += 1
+            self._read()
+            yield result
+
+    def _read(self) -> bool:
+        """Submit the items that are needed now, and return whether any were."""
+        if self._is_read_on_loop:
+            return False
+        run = self._run
+        with self._reading:
+            wanted = run.wanted(READ_AHEAD)
+            if self._buffersize is not None:
+                wanted = min(wanted, self._yielded + self._buffersize - run.count)
+            if wanted > 0:
+                try:
+                    run.post(run.add, run.read(self._items, wanted))
+                except BaseException:  # Ctrl-C: items have been counted that will never be queued
+                    self.cancel()
+                    raise
+        return wanted > 0
+
+    def _wait(self, changes: int, seconds: float | None) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._changes != changes, seconds)
+
+    def _on_change(self) -> None:
+        if self._run.is_finished:
+            self._unfinished.pop(self, None)
+        with self._changed:
+            self._changes += 1
+            self._changed.notify_all()

@@ -1,0 +1,114 @@
+"""What tasks need, what nodes have, and how a machine's cores are divided among its nodes. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+TASKS = "tasks"
+"""The member feature that holds `Hello.summary`."""
+
+
+class Resources(NamedTuple):
+    """An amount of cores, of memory in bytes, and of places for async tasks."""
+
+    slots: int = 0
+    memory: int = 0
+    places: int = 0
+
+    def covers(self, needs: Resources) -> bool:
+        """Return whether there is enough of each resource that is needed."""
+        return all(need <= have for need, have in zip(needs, self, strict=True) if need)
+
+    def fits(self, needs: Resources) -> int:
+        """Return how many tasks with these needs can run at once."""
+        return min(have // need for need, have in zip(needs, self, strict=True) if need)
+
+    def plus(self, other: Resources, times: int = 1) -> Resources:
+        """Return the sum with `times` times `other`."""
+        return Resources(*(mine + times * theirs for mine, theirs in zip(self, other, strict=True)))
+
+
+class Hello(NamedTuple):
+    """What a node tells the other members about itself.
+
+    Attributes:
+        machine: Equal for nodes that compete for the same cores.
+        slots: `NodeConfig.task_slots`.
+        reserved: Slots that are lent to something other than tasks.
+        memory: `NodeConfig.task_memory`.
+        places: `NodeConfig.async_tasks`.
+    """
+
+    machine: str
+    cores: int
+    machine_memory: int
+    slots: int | None
+    reserved: int
+    memory: int | None
+    places: int
+    allows_pickle: bool
+    max_message_bytes: int
+
+    @property
+    def summary(self) -> str:
+        """The machine and the slots, as the node announces them in the view."""
+        return f"{self.machine} {self.cores} {'' if self.slots is None else self.slots}"
+
+    def assumed(self, summary: str) -> Hello:
+        """Return the likely hello of a node that announces `summary` and is otherwise like this one."""
+        parts = re.fullmatch(r"(\S+) ([0-9]{1,6}) ([0-9]{1,6})?", summary)
+        if parts is None:
+            return self._replace(slots=0)
+        slots = None if parts[3] is None else int(parts[3])
+        return self._replace(machine=parts[1], cores=int(parts[2]), slots=slots, reserved=0)
+
+
+class Capacity(NamedTuple):
+    """What one member can run."""
+
+    resources: Resources
+    labels: Mapping[str, str]
+    takes_code: bool = True
+
+
+class Demand(NamedTuple):
+    """What decides where a task can run."""
+
+    needs: Resources
+    labels: tuple[tuple[str, str], ...] = ()
+    only: str | None = None
+    sends_code: bool = False
+    prefers: str | None = None
+    refused_by: tuple[str, ...] = ()
+
+    def suits(self, node: str, capacity: Capacity) -> bool:
+        """Return whether a node has the labels and the resources."""
+        return (
+            self.only in (None, node)
+            and capacity.resources.covers(self.needs)
+            and all(capacity.labels.get(name) == value for name, value in self.labels)
+        )
+
+
+def divide(hellos: Mapping[str, Hello]) -> dict[str, Resources]:
+    """Return each node's resources, given the nodes in order of seniority.
+
+    Nodes without a configured number share the cores that the others on their machine leave. Each gets at least one, so
+    that it can run the tasks that are bound to it.
+    """
+    machines: dict[str, list[str]] = {}
+    for node, hello in hellos.items():
+        if hello.slots != 0:
+            machines.setdefault(hello.machine, []).append(node)
+    divided = dict.fromkeys(hellos, Resources())
+    for nodes in machines.values():
+        sharing = [node for node in nodes if hellos[node].slots is None]
+        taken = sum(hellos[node].slots or 0 for node in nodes)
+        for node in nodes:
+            hello = hellos[node]
+            slots = hello.slots or max(1, len(range(sharing.index(node), hello.cores - taken, len(sharing))))
+            memory = hello.machine_memory // len(nodes) if hello.memory is None else hello.memory
+            divided[node] = Resources(max(0, slots - hello.reserved), memory, hello.places)
+    return divided

@@ -1,0 +1,79 @@
+"""`Dispatcher`: what `submit`, `map` and executors need from a node or a client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from .jobs import Job, Payload, Sink, Span, TaskOptions
+from .kept import Kept
+
+Argument = tuple[Payload, int, tuple[object, ...], str | None]
+"""A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""
+
+
+class Packing(Protocol):
+    """Serializes for a dispatcher. The methods may be called from any thread, and raise `CodecError`."""
+
+    def call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: Sink) -> Span:
+        """Pack one `submit`."""
+        ...
+
+    def job(self, fn: Any, options: TaskOptions) -> Job:
+        """Pack the function of a `map`."""
+        ...
+
+    def argument(self, value: object) -> Argument:
+        """Pack an item of a `map`."""
+        ...
+
+    def load(self, outcome: Any) -> Any:
+        """Return the value of an outcome that is not `Failed`."""
+        ...
+
+    def put(self, value: object) -> Kept[Any]:
+        """Keep a value on this node."""
+        ...
+
+
+class Dispatcher(Protocol):
+    """Gets tasks run. Only `packing`, `slots` and `width` may be used outside of `loop`.
+
+    Attributes:
+        task_bytes: The limit for a map's unread results, and for the items that it reads ahead.
+        listeners: Called when the cluster's slots change, and when the dispatcher stops.
+        stopped: Why no more tasks are accepted, or None.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    packing: Packing
+    task_bytes: int
+    listeners: dict[Callable[[], None], None]
+    stopped: str | None
+
+    @property
+    def waiting(self) -> int:
+        """The number of tasks from `submit` that wait to be sent."""
+        ...
+
+    @property
+    def slots(self) -> int:
+        """The number of slots in the cluster."""
+        ...
+
+    def width(self, job: Job) -> int:
+        """Return how many of a job's tasks can run at once; at least 1."""
+        ...
+
+    def add(self, span: Span) -> None:
+        """Queue tasks. Unless it is cancelled, their sink gets exactly one outcome for each."""
+
+    def cancel(self, sink: Sink) -> None:
+        """Cancel the tasks of a sink."""
+
+
+def refuse_on_loop(dispatcher: Dispatcher, what: str, instead: str) -> None:
+    """Raise `RuntimeError` if the caller, which is about to block, runs on the dispatcher's event loop."""
+    if asyncio._get_running_loop() is dispatcher.loop:
+        raise RuntimeError(f"{what} would block the node's own event loop, and so wait for itself: use {instead}")

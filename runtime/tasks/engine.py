@@ -1,0 +1,115 @@
+"""`Engine`: creates the parts that submit and run a member's tasks, and connects them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError
+
+from .capacity import Hello
+from .channels import Channels
+from .packing import Packer
+from .plain import Plain
+from .pool import WorkerPool
+from .roster import Roster
+from .runner import Runner
+from .submitter import Submitter
+from .transfers import Transfers
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..codec.codec import Codec
+    from ..routing.node_calls import NodeCalls
+
+FLUSH_SECONDS = 2.0
+"""How long a leaving node waits for the submitters to acknowledge its last results."""
+
+
+class Engine:
+    """The task machinery of one member."""
+
+    def __init__(
+        self, host: Host, calls: NodeCalls, codec: Codec, hello: Hello, task_bytes: int, data_dir: str | None
+    ) -> None:
+        """Create the parts; `roster` then needs a view. `codec` must not use pickle."""
+        self._me = me = host.node_id
+        self._pool = pool = WorkerPool(me, data_dir)
+        self._packer = packer = Packer(me, pool.files, host.kinds.ref_by_name)
+        self.channels = channels = Channels(host, calls, codec, lambda node: self.roster.answered(node))
+        self.roster: Roster = Roster(me, hello, channels, self._on_lost, self._on_members_changed)
+        self._transfers = Transfers(host, pool.files, channels, self.roster)
+        shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec)
+        self.submitter = Submitter(*shared, task_bytes)
+        self.runner = Runner(*shared, pool)
+
+    async def fetch(self, handle: str) -> Any:
+        """Return a copy of a kept value."""
+        await self._transfers.fetch(handle)
+        return self._packer.load(self._pool.files.read(handle))
+
+    @contextlib.asynccontextmanager
+    async def reserve(self, most: int | None) -> AsyncIterator[int]:
+        """See `TaskService.reserve`."""
+        if most is not None and (type(most) is not int or most < 1):
+            raise ConfigError(f"slots={most!r}: it takes a whole number of cores, at least 1, or None for all")
+        slots = self.runner.slots
+        count = min(slots.total.slots, most or slots.total.slots)
+        self.roster.reserve(count)
+        try:
+            await self.runner.until(lambda: slots.used.slots <= slots.total.slots)
+            yield count
+        finally:
+            self.roster.reserve(-count)
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """See `TaskService.snapshot`."""
+        now = monotonic()
+        groups = {(name, "waiting", self._me): group for name, group in self.submitter.backlog.by_function.items()}
+        for run in self.runner.runs.values():
+            running = int(run.task is not None)
+            for state, more in (("running", running), ("waiting", run.remaining - running)):
+                if more > 0:
+                    count, since = groups.get((run.order.name, state, run.submitter), (0, now))
+                    groups[run.order.name, state, run.submitter] = count + more, min(since, run.ticket.since)
+        return [
+            {"function": name, "state": state, "submitter": submitter, "count": count, "age": now - since}
+            for (name, state, submitter), (count, since) in sorted(groups.items())
+        ]
+
+    async def leave(self, seconds: float, actors: Awaitable[object]) -> None:
+        """Let running tasks finish within `seconds`. Tasks are accepted until `actors` is done, as turns await them."""
+        deadline = monotonic() + seconds
+        self.runner.leave()
+        await actors
+        self.submitter.close(f"node {self._me} is leaving its cluster")
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(deadline - monotonic()):
+                await self.submitter.drained()
+                await self.runner.until(lambda: not self.runner.runs)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(FLUSH_SECONDS):
+                for node in list(self.roster.hellos):
+                    await self.channels.flushed(node)
+
+    async def stop(self, why: str) -> None:
+        """Fail all tasks, and end the workers."""
+        self.channels.handlers.clear()
+        self.roster.stop()
+        self.submitter.stop(why)
+        self._transfers.stop()
+        await self.runner.stop()
+        await self._pool.stop()
+
+    def _on_lost(self, node: str) -> None:
+        self.submitter.lost(node)
+        self.runner.lost(node)
+        self._transfers.lost(node)
+
+    def _on_members_changed(self) -> None:
+        self.runner.slots.total = self.roster.capacities[self._me].resources
+        self.runner.advance()
+        self.submitter.members_changed()

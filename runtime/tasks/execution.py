@@ -1,0 +1,139 @@
+"""What a worker is told and what it reports, and the steps that all kinds of workers share."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from typing import Any, NamedTuple, NoReturn, Protocol, cast
+
+from ringcast.errors import CodecError, Unreachable
+
+from ...actors.ref import UnknownRef
+from .jobs import FILE_BYTES, Payload
+from .packing import MissingModule, Packed, Packer
+
+
+class Order(NamedTuple):
+    """A chunk as it is sent; see `Job` for the fields."""
+
+    name: str
+    function: Payload
+    digest: str
+    is_map: bool
+    spreads: bool
+    is_chunked: bool
+    keep: bool
+    timeout: float | None
+    payloads: list[Payload]
+
+
+class Report(NamedTuple):
+    """Results of a chunk's next tasks. The worker keeps `remaining` more tasks, and gives back those behind them."""
+
+    results: list[Payload]
+    size: int
+    seconds: float
+    remaining: int
+
+
+class Refusal(NamedTuple):
+    """The next `tasks` tasks cannot run on this node, perhaps for lack of `module`. The others are given back."""
+
+    tasks: int
+    why: str
+    module: str | None = None
+    is_forbidden: bool = False
+
+
+class Death(NamedTuple):
+    """The worker has ended."""
+
+    how: str
+
+
+BEGUN = "begun"
+"""The function of an order with a timeout is being called."""
+DIFFERS = "differs"
+"""The worker's code of the function is not the submitter's."""
+
+Event = Report | Refusal | Death | str
+
+
+class Worker(Protocol):
+    """Runs one order at a time: a process, the node's event loop, or a simulation of a process."""
+
+    @property
+    def position(self) -> int:
+        """The position in the order of the task that began last; -1 until the worker has the order."""
+        ...
+
+    def start(self, order: Order) -> None:
+        """Begin an order."""
+
+    async def next_event(self) -> Event:
+        """Wait for the next event. An order ends with a `Refusal`, a `Death`, or a `Report` with nothing remaining."""
+        ...
+
+    def cut(self) -> None:
+        """Ask for the results so far, and for the tasks that have not begun."""
+
+    def interrupt(self, position: int) -> None:
+        """Raise `CancelledError` in the task at `position`, if it is still running and has not had one."""
+
+    def kill(self) -> None:
+        """End the worker at once."""
+
+
+class Refused(Exception):
+    """Ends an order with the `Refusal` that is its argument."""
+
+
+def load_function(packer: Packer, order: Order) -> Any:
+    """Return an order's function, or raise `Refused`."""
+    try:
+        return packer.load(order.function)
+    except CodecError as error:
+        raise Refused(Refusal(len(order.payloads), str(error), error.path)) from None
+    except Unreachable as error:
+        return _raising(error)
+
+
+def _raising(error: Exception) -> Callable[..., NoReturn]:
+    def fail(*args: object, **kwargs: object) -> NoReturn:
+        raise error.with_traceback(None)
+
+    return fail
+
+
+def load_call(packer: Packer, order: Order, function: Any, payload: Payload) -> tuple[Any, Any, dict[str, Any]]:
+    """Return one task's function, arguments and keywords. Raises `Refused` if another node might be able to."""
+    try:
+        value = packer.load(payload)
+    except CodecError as error:
+        if isinstance(error, MissingModule) or error.__cause__ is None:  # the latter: code of another Python version
+            raise Refused(Refusal(1, str(error), error.path)) from None
+        raise
+    if order.is_map:
+        return function, value if order.spreads else (value,), {}
+    return (value[0] if function is None else function), value[1], value[2]
+
+
+def dump_result(packer: Packer, order: Order, result: object) -> Packed:
+    """Pack a task's result."""
+    return packer.dump(result, file_bytes=0 if order.keep else FILE_BYTES)
+
+
+def completed(result: Any) -> Any:
+    """Return a plain function's result. A coroutine, as from ``lambda: fetch(url)``, is run to its end first."""
+    return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+
+class _NoNode:
+    def __getattr__(self, name: str) -> NoReturn:
+        raise RuntimeError("a worker process cannot call actors: make the task an `async def`, which runs on a node")
+
+
+def detached_ref(type_name: str, key: Any, node: str | None) -> object:
+    """Return a ref that a worker can pass on, but not call."""
+    return UnknownRef(cast("Any", _NoNode()), type_name, key, node)

@@ -1,0 +1,213 @@
+"""`TaskExecutor`: tasks behind the interface of `concurrent.futures`."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from time import monotonic
+from typing import Any, ParamSpec, TypeVar
+
+from ringcast.errors import NOT_SENT, CodecError, NodeStopped
+
+from .blocking_map import BlockingMap
+from .dispatcher import Dispatcher, refuse_on_loop
+from .jobs import Failed, Span, TaskOptions
+from .kept import Kept
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskFuture(concurrent.futures.Future[R]):
+    """The future of one task. Its callbacks run on the node's event loop, and must not block."""
+
+    def __init__(self, executor: TaskExecutor) -> None:
+        """Create a pending future."""
+        super().__init__()
+        self._executor = executor
+        self.is_cancelled = False
+        self._may_run: bool | None = None
+
+    def result(self, timeout: float | None = None) -> R:
+        """Wait for the result. On the node's own event loop, raise `RuntimeError` instead of waiting."""
+        self._check_waiting(timeout)
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """Wait for the exception, as `result` waits."""
+        self._check_waiting(timeout)
+        return super().exception(timeout)
+
+    def cancel(self) -> bool:
+        """Cancel the task unless it has been sent to a worker, and return whether it is cancelled."""
+        is_cancelled = super().cancel()
+        if is_cancelled:
+            self._executor._post(self._withdraw)
+        return is_cancelled
+
+    def abort(self) -> None:
+        """Cancel the task even if it is running. `result` then raises `CancelledError`."""
+        if not self.cancel() and not self.done():
+            self._executor._post(self._withdraw)
+
+    def begin(self) -> bool:
+        """See `Sink`."""
+        if self._may_run is None:
+            self._may_run = self.set_running_or_notify_cancel()
+        return self._may_run and not self.is_cancelled
+
+    def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
+        """See `Sink`."""
+        (outcome,) = outcomes
+        if self.begin():
+            self._may_run = False
+            try:
+                value = outcome if type(outcome) is Failed else self._executor._dispatcher.packing.load(outcome)
+            except CodecError as error:
+                value = Failed(error)
+            if isinstance(value, Failed):
+                self.set_exception(value.error)
+            else:
+                self.set_result(value)
+        self._executor._forget(self)
+
+    def _withdraw(self) -> None:
+        self.deliver(0, [Failed(concurrent.futures.CancelledError())], 0)
+        self._executor._dispatcher.cancel(self)
+
+    def _check_waiting(self, timeout: float | None) -> None:
+        if asyncio._get_running_loop() is not None and timeout != 0 and not self.done():
+            refuse_on_loop(self._executor._dispatcher, "result()", "`await asyncio.wrap_future(future)`")
+
+
+class TaskExecutor(concurrent.futures.Executor):
+    """A `concurrent.futures.Executor` whose tasks run on the cluster. Its methods may be called from any thread.
+
+    A lost worker fails at most its own task, with `WorkerLost`; the executor remains usable.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, options_for: Callable[[object], TaskOptions]) -> None:
+        """Use a running node. Applications call `Node.executor` or `ringcast.Executor` instead."""
+        self._dispatcher, self._options_for = dispatcher, options_for
+        self._lock = threading.RLock()
+        self._emptied = threading.Condition(self._lock)
+        self._futures: dict[TaskFuture[Any], None] = {}
+        self._maps: dict[BlockingMap, None] = {}
+        self._inbox: list[Span] = []
+        self._is_shut_down = False
+
+    @property
+    def slots(self) -> int:
+        """The number of slots in the cluster now."""
+        return self._dispatcher.slots
+
+    @property
+    def _max_workers(self) -> int:
+        """The same as `slots`, under the name that Dask reads."""
+        return self.slots
+
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
+        """Submit a task. The arguments are packed now, so later changes to them do not arrive.
+
+        Raises:
+            RuntimeError: After `shutdown`.
+            NodeStopped: If the node has left.
+        """
+        self._require_open()
+        future: TaskFuture[R] = TaskFuture(self)
+        try:
+            span = self._dispatcher.packing.call(fn, args, kwargs, self._options_for(fn), future)
+        except CodecError as error:
+            future.set_exception(error)
+            return future
+        with self._lock:
+            self._require_open()
+            self._futures[future] = None
+            self._inbox.append(span)
+            if len(self._inbox) == 1:
+                self._post(self._queue_inbox)
+        return future
+
+    def map(
+        self,
+        fn: Callable[..., R],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+    ) -> Iterator[R]:
+        """Return an iterator over ``fn(*items)``, in order. Items are read as they are needed.
+
+        Args:
+            fn: The function.
+            iterables: One for each argument. Other than lists, tuples and ranges, they are read on the caller's thread.
+            timeout: Seconds from this call after which waiting for a result raises `TimeoutError`.
+            chunksize: The least number of items to send to a worker together.
+            buffersize: The most items to read ahead of the results that have been taken.
+        """
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError("buffersize must be an integer or None")
+        if chunksize < 1 or (buffersize is not None and buffersize < 1):
+            raise ValueError("chunksize must be >= 1" if chunksize < 1 else "buffersize must be None or > 0")
+        self._require_open()
+        deadline = None if timeout is None else monotonic() + timeout
+        job = self._dispatcher.packing.job(fn, self._options_for(fn))
+        job.least, job.spreads = chunksize, len(iterables) != 1
+        return BlockingMap(self._dispatcher, job, iterables, buffersize, self._maps).results(deadline)
+
+    def put(self, value: R) -> Kept[R]:
+        """Keep a value on the node, so that it travels once to each other node; see `Node.put`."""
+        self._require_open()
+        return self._dispatcher.packing.put(value)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accept no more tasks.
+
+        Args:
+            wait: Whether to wait for the submitted tasks.
+            cancel_futures: Whether to cancel the tasks that have not been sent to a worker, and unfinished maps.
+        """
+        with self._lock:
+            self._is_shut_down = True
+            futures, maps = list(self._futures), list(self._maps)
+        if cancel_futures:
+            for pending in (*futures, *maps):
+                pending.cancel()
+        if wait and (maps or not all(future.done() for future in futures)):
+            refuse_on_loop(self._dispatcher, "shutdown()", "`await asyncio.to_thread(executor.shutdown)`")
+            for unfinished in maps:
+                unfinished.finish()
+            with self._emptied:
+                self._emptied.wait_for(lambda: not self._futures)
+
+    def abort(self) -> None:
+        """Cancel all of this executor's tasks, including running ones. It remains usable."""
+        for future in list(self._futures):
+            future.abort()
+        for unfinished in list(self._maps):
+            unfinished.cancel()
+
+    def _require_open(self) -> None:
+        if self._is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        if self._dispatcher.stopped is not None:
+            raise NodeStopped(self._dispatcher.stopped, certainty=NOT_SENT)
+
+    def _post(self, function: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._dispatcher.loop.call_soon_threadsafe(function)
+
+    def _queue_inbox(self) -> None:
+        with self._lock:
+            spans, self._inbox = self._inbox, []
+        for span in spans:
+            self._dispatcher.add(span)
+
+    def _forget(self, future: TaskFuture[Any]) -> None:
+        self._futures.pop(future, None)
+        if not self._futures:
+            with self._emptied:
+                self._emptied.notify_all()

@@ -1,0 +1,94 @@
+"""How functions travel: when an earlier pickle is still valid, and which modules can be sent by value."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import zlib
+from collections.abc import Iterable, Iterator
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any, cast
+
+import cloudpickle
+
+from ...actors.naming import MAIN_MODULES
+from .jobs import NUMBERS
+from .options import unwrapped
+
+_CONSTANT = NUMBERS | {str, bytes, ModuleType}
+
+
+def captured(fn: Any) -> list[object] | None:
+    """Return the objects that determine a function's pickle, or None if any of them is mutable.
+
+    While this returns the same objects, the function need not be pickled again, which takes longer than a small task.
+    """
+    found: list[Any] = [fn]
+    expanded: set[int] = set()
+    for value in found:  # grows while it is read
+        kind = value.__class__
+        if kind in _CONSTANT or kind is CodeType or id(value) in expanded or _is_importable(value):
+            continue
+        if kind is not FunctionType or value.__closure__ or value.__dict__ or value.__kwdefaults__:
+            return None
+        expanded.add(id(value))
+        found += [value.__code__, *(value.__defaults__ or ()), *map(value.__globals__.get, _names(value.__code__))]
+    return found
+
+
+def _is_importable(value: object) -> bool:
+    if not isinstance(value, (FunctionType, BuiltinFunctionType, type)) or value.__module__ in MAIN_MODULES:
+        return False
+    return getattr(sys.modules.get(value.__module__), value.__name__, None) is value
+
+
+@functools.lru_cache(maxsize=1024)
+def _names(code: CodeType) -> tuple[str, ...]:
+    inner = (name for constant in code.co_consts if isinstance(constant, CodeType) for name in _names(constant))
+    return (*code.co_names, *inner)
+
+
+def digest_of(fn: object) -> str:
+    """Return ``python:checksum`` for the code of a function that travels by name, and otherwise an empty string."""
+    inner = unwrapped(fn)[0]
+    if type(inner) is not FunctionType or not _is_importable(inner):
+        return ""
+    return f"{sys.hexversion}-{sys.flags.optimize}:{_checksum(inner.__code__)}"
+
+
+def differs(fn: object, digest: str) -> bool:
+    """Return whether the code of `fn` is known to differ from the code with this digest."""
+    own = digest_of(fn)
+    return own != digest and own.partition(":")[0] == digest.partition(":")[0]
+
+
+@functools.lru_cache(maxsize=1024)
+def _checksum(code: CodeType) -> int:
+    constants = [_checksum(it) if type(it) is CodeType else it for it in code.co_consts if type(it) is not frozenset]
+    return zlib.crc32(code.co_code + ascii((code.co_names, constants)).encode())
+
+
+def own_modules(missing: str) -> list[str]:
+    """Return the application's imported modules in or below `missing`. Installed libraries are never among them."""
+    if missing.partition(".")[0] in {*sys.stdlib_module_names, "ringcast"}:
+        return []
+    files = {
+        name: getattr(module, "__file__", None) or ".py"
+        for name, module in list(sys.modules.items())
+        if f"{name}.".startswith(f"{missing}.") and getattr(module, "__name__", None) == name
+    }
+    return list(files) if all(file.endswith(".py") and "-packages/" not in file for file in files.values()) else []
+
+
+@contextlib.contextmanager
+def by_value(names: Iterable[str]) -> Iterator[None]:
+    """Pickle the functions and classes of these modules by value inside the block."""
+    library = cast("Any", cloudpickle)
+    registered = library.list_registry_pickle_by_value()
+    with contextlib.ExitStack() as stack:
+        for name in names:
+            if name in sys.modules and name not in registered:
+                library.register_pickle_by_value(sys.modules[name])
+                stack.callback(library.unregister_pickle_by_value, sys.modules[name])
+        yield

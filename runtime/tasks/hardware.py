@@ -1,0 +1,37 @@
+"""The cores and the memory that this process may use."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import os
+import socket
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Hardware(NamedTuple):
+    """`machine` is equal for processes that compete for the same cores. `memory` is in bytes."""
+
+    machine: str
+    cores: int
+    memory: int
+
+
+def hardware(root: Path = Path("/")) -> Hardware:
+    """Return what the processor affinity and the cgroups (version 1 or 2) under `root` allow."""
+    allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
+    cores, memory = len(allowed), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
+    own = Path(next((line[4:] for line in _words(root / "proc/self/cgroup") if line.startswith("0::/")), ""))
+    for group in (root / "sys/fs/cgroup" / path for path in (own, *own.parents)):
+        quota = _words(group / "cpu.max", group / "cpu/cpu.cfs_quota_us", group / "cpu/cpu.cfs_period_us")
+        if len(quota) == 2 and quota[0].isdigit() and (limit := math.ceil(int(quota[0]) / int(quota[1]))) < cores:
+            cores, machine = limit, f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
+        limits = _words(group / "memory.max", group / "memory/memory.limit_in_bytes")
+        memory = min([memory, *(int(word) for word in limits if word.isdigit())])
+    return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)
+
+
+def _words(*paths: Path) -> list[str]:
+    return [word for path in paths if os.access(path, os.R_OK) for word in path.read_text().split()]

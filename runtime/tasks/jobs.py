@@ -1,0 +1,163 @@
+"""The records of submitted tasks, and the rule for chunk sizes.
+
+An argument or a result is passed around as a *payload*, whose type says what it is:
+
+    None, bool, int, float, str   the value itself, so that a chunk of numbers is serialized in one step
+    bytes                         a serialized value
+    list                          [bytes or the handle of a file, handles of the kept values that it refers to…]
+    dict                          {"error": a failure in wire form}; only as a result
+
+A map of a million numbers creates no object per task: consecutive tasks share one `Span`.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+from .capacity import Demand
+
+Payload: TypeAlias = Any
+
+NUMBERS = frozenset({type(None), bool, int, float})
+"""The types that are always their own payload."""
+
+PAYLOAD_BYTES = 64
+"""The memory counted for a payload in addition to its content."""
+
+ERROR_BYTES = 4096
+"""The memory counted for an exception with its traceback."""
+
+FILE_BYTES = 1 << 16
+"""A serialized value of this size or more becomes a file."""
+
+CHUNK_SECONDS = 0.05
+CHUNK_BYTES = 1 << 20
+"""A chunk is sized to run for this long, with at most this many bytes of arguments or of results."""
+
+
+def handles_in(payload: Payload) -> list[str]:
+    """Return the handles of the files that are needed to load a payload."""
+    return [part for part in payload if type(part) is str] if payload.__class__ is list else []
+
+
+class TaskOptions(NamedTuple):
+    """The validated options of `Node.tasks`. `labels` and `is_local` stand for ``on``."""
+
+    slots: int = 1
+    memory: int = 0
+    labels: tuple[tuple[str, str], ...] = ()
+    is_local: bool = False
+    timeout: float | None = None
+    retries: int = 3
+    retry_on: type[BaseException] | tuple[type[BaseException], ...] = ()
+    keep: bool = False
+
+
+@dataclass(slots=True)
+class Failed:
+    """The outcome of a task that has failed for good."""
+
+    error: BaseException
+
+
+class Sink(Protocol):
+    """Receives the outcomes of one `submit` or `map`."""
+
+    is_cancelled: bool
+
+    def begin(self) -> bool:
+        """Note that tasks are about to be sent to a worker. Return False if they are cancelled."""
+        ...
+
+    def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
+        """Take the outcomes of consecutive tasks, which occupy `size` bytes: payloads, `Kept` handles or `Failed`."""
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """A function with its options. Only tasks of one job share a chunk.
+
+    Attributes:
+        function: The function's payload; None if each task carries its own.
+        is_map: Whether a task's payload is one argument, and not ``(function or None, args, kwargs)``.
+        spreads: Whether a map's item is a tuple of arguments.
+        digest: Identifies the function's code, so that a worker can report that its own differs.
+        holds: The handles that keep the function's files alive.
+        variants: The function's payload and holds, repacked for nodes that lack the modules in the key.
+        least: The smallest chunk that the caller wants.
+        seconds: The estimated running time of one task; None until one has run.
+        task_bytes: The size of a recent task's argument or result, whichever is larger.
+    """
+
+    name: str
+    options: TaskOptions
+    is_async: bool = False
+    is_declared: bool = False
+    is_map: bool = False
+    spreads: bool = False
+    function: Payload = None
+    digest: str = ""
+    holds: tuple[object, ...] = ()
+    variants: dict[tuple[str, ...], Any] = field(default_factory=dict[tuple[str, ...], Any])
+    demand: Demand | None = None
+    least: int = 1
+    seconds: float | None = None
+    task_bytes: int = PAYLOAD_BYTES
+
+    @property
+    def is_chunked(self) -> bool:
+        """Whether tasks may share a chunk. A killed worker's chunk is repeated, which ``retries=0`` forbids."""
+        options = self.options
+        return options.retries > 0 and options.timeout is None and not (options.keep or self.is_async)
+
+    def measured(self, count: int, seconds: float, task_bytes: int) -> None:
+        """Update the estimates. The time rises at once and falls gradually, as a chunk that is too long costs more."""
+        self.seconds = max(seconds / max(count, 1), (self.seconds or 0.0) / 4, 1e-9)
+        self.task_bytes = max(task_bytes, PAYLOAD_BYTES)
+
+    def chunk_size(self, most: int = CHUNK_BYTES) -> int:
+        """Return the number of tasks for the next chunk, at most `most` unless the caller has set a floor."""
+        if not self.is_chunked or self.task_bytes >= FILE_BYTES:
+            return 1
+        by_time = 1 if self.seconds is None else int(CHUNK_SECONDS / self.seconds)
+        return max(self.least, min(by_time, CHUNK_BYTES // self.task_bytes, most))
+
+
+@dataclass(slots=True, eq=False)
+class Span:
+    """Consecutive tasks of one sink.
+
+    Attributes:
+        index: The position of the first task among the sink's.
+        task_bytes: The size of the largest payload.
+        holds: The handles that keep the payloads' files alive.
+        prefers: The node that holds the largest kept argument.
+        since: When the tasks were queued.
+        failures: The failed runs of each task.
+        refusals: The nodes that cannot run these tasks, each with its reason.
+    """
+
+    job: Job
+    sink: Sink
+    index: int
+    payloads: list[Payload]
+    task_bytes: int = PAYLOAD_BYTES
+    holds: tuple[object, ...] = ()
+    prefers: str | None = None
+    since: float = 0.0
+    failures: int = 0
+    refusals: Mapping[str, BaseException] | None = None
+    was_sent: bool = False
+
+    def part(self, start: int, stop: int | None = None) -> Span:
+        """Return a span of some of these tasks."""
+        shared = self.task_bytes, self.holds, self.prefers, self.since, self.failures, self.refusals, self.was_sent
+        return Span(self.job, self.sink, self.index + start, self.payloads[start:stop], *shared)
+
+    def fail(self, error: BaseException) -> None:
+        """Fail the tasks. Each gets an exception of its own, to which a map adds the item's number."""
+        errors = [error, *(copy.copy(error) for _ in self.payloads[1:])]
+        self.sink.deliver(self.index, list(map(Failed, errors)), ERROR_BYTES * len(errors))

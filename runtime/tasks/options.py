@@ -1,0 +1,149 @@
+"""The options of tasks, and the `task` decorator."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from collections.abc import Callable
+from functools import partial
+from types import FunctionType
+from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
+
+from ringcast.errors import ConfigError
+from ringcast.values import dataclass
+
+from ...actors.messages import TIMEOUT_MAX, is_timeout
+from ...actors.naming import MAIN_MODULES, main_module_name
+from ...actors.placement import Labels, Local, Ring
+from .jobs import TaskOptions
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class TaskKeywords(TypedDict, total=False):
+    """The keywords of `Node.tasks` and `task`, except for ``keep``."""
+
+    slots: int
+    memory: int
+    on: Ring | Labels | Local
+    timeout: float | None
+    retries: int
+    retry_on: type[BaseException] | tuple[type[BaseException], ...]
+
+
+def _are_errors(value: Any) -> bool:
+    errors = value if value.__class__ is tuple else [value]
+    return all(isinstance(error, type) and issubclass(error, BaseException) for error in errors)
+
+
+OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
+    "slots": (lambda value: type(value) is int and value >= 1, "a whole number of cores, at least 1"),
+    "memory": (lambda value: type(value) is int and value >= 0, "a whole number of bytes, at least 0"),
+    "on": (lambda value: isinstance(value, Ring | Labels | Local), 'Ring(), Local() or Labels(gpu="1")'),
+    "timeout": (lambda value: value is None or is_timeout(value), "seconds greater than 0, or None"),
+    "retries": (lambda value: type(value) is int and value >= 0, "a whole number, at least 0"),
+    "retry_on": (_are_errors, "an exception class, or a tuple of them"),
+    "keep": (lambda value: isinstance(value, bool), "True or False"),
+}
+"""For each option, its check and what it takes."""
+
+
+def checked_options(given: dict[str, Any]) -> TaskOptions:
+    """Return the options for these keywords, or raise `ConfigError`."""
+    for name, value in given.items():
+        if name not in OPTIONS:
+            raise ConfigError(f"tasks have no option {name!r}; they take {', '.join(OPTIONS)}")
+        if not OPTIONS[name][0](value):
+            raise ConfigError(f"task option {name}={value!r}: it takes {OPTIONS[name][1]}")
+    fields = dict(given)
+    on = fields.pop("on", None)
+    if fields.get("timeout"):
+        fields["timeout"] = min(float(fields["timeout"]), TIMEOUT_MAX)
+    return TaskOptions(labels=on.wanted if isinstance(on, Labels) else (), is_local=isinstance(on, Local), **fields)
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """The arguments of a function's `task` decorator."""
+
+    given: dict[str, Any]
+    is_exposed: bool
+
+
+_declarations: weakref.WeakKeyDictionary[Callable[..., Any], Declaration] = weakref.WeakKeyDictionary()
+_by_name: weakref.WeakValueDictionary[str, Callable[..., Any]] = weakref.WeakValueDictionary()
+
+
+@overload
+def task(fn: F, /) -> F: ...
+@overload
+def task(*, expose: bool = False, keep: bool = False, **options: Unpack[TaskKeywords]) -> Callable[[F], F]: ...
+def task(fn: Any = None, /, *, expose: bool = False, **options: Any) -> Any:
+    """Declare a function as a task, and return it unchanged.
+
+    Any function can be submitted without this. A declared one has default options, and may also run on nodes with
+    ``NodeConfig(pickle=False)`` that have imported its module.
+
+    Args:
+        fn: The function.
+        expose: Whether clients and limited nodes may submit it.
+        options: Defaults for the options of `Node.tasks`.
+
+    Example:
+        ```python
+        @task(slots=2, expose=True)
+        def render(scene: str) -> bytes: ...
+        ```
+    """
+    checked_options(options)
+    if not isinstance(expose, bool):
+        raise ConfigError(f"@task(expose={expose!r}): it takes True or False")
+    if fn is None:
+        return partial(cast("Any", task), expose=expose, **options)
+    if not isinstance(fn, FunctionType):
+        raise TypeError(f"@task decorates a function, not {fn!r}; options are keywords, as in @task(slots=2)")
+    _declarations[fn] = Declaration(options, expose)
+    _by_name[name_of(fn)] = fn
+    return fn
+
+
+def declaration_of(fn: object) -> Declaration | None:
+    """Return the declaration of a function, or of the function inside a `partial`."""
+    inner = unwrapped(fn)[0]
+    return _declarations.get(inner) if type(inner) is FunctionType else None
+
+
+def declared(name: str) -> Callable[..., Any] | None:
+    """Return the function that this process has declared under `name`. Nothing is imported."""
+    return _by_name.get(name)
+
+
+def unwrapped(fn: Any) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    """Return the function and the arguments of a `partial`; for any other callable, itself without arguments."""
+    is_partial = type(fn).__call__ is partial.__call__
+    return (fn.func, fn.args, fn.keywords) if is_partial else (fn, (), {})
+
+
+def name_of(fn: object) -> str:
+    """Return ``module:qualname`` of a function, or of the class of another callable."""
+    inner = unwrapped(fn)[0]
+    named: Any = inner if hasattr(inner, "__qualname__") else inner.__class__
+    module = getattr(named, "__module__", None) or "builtins"
+    return f"{(main_module_name() or module) if module in MAIN_MODULES else module}:{named.__qualname__}"
+
+
+def is_async(fn: object) -> bool:
+    """Return whether `fn` is an ``async def`` function, or an object with such a ``__call__``."""
+    return inspect.iscoroutinefunction(fn) or inspect.iscoroutinefunction(unwrapped(fn)[0].__class__.__call__)
+
+
+def check_function(fn: object) -> None:
+    """Raise `TypeError` if `fn` cannot be a task."""
+    message = getattr(unwrapped(fn)[0], "__ringcast_message__", None)
+    if message is not None:
+        raise TypeError(
+            f"{message.class_name}.{message.name} is a message of an actor, and a task is a plain function: "
+            f"use ringcast.submit(ref.{message.name}, …)"
+        )
+    if not callable(fn):
+        raise TypeError(f"a task takes a function and its arguments, as in submit(render, scene), not {fn!r:.100}")

@@ -1,0 +1,274 @@
+"""`Packer`: turns arguments and results into payloads (see `jobs`), and back.
+
+Values are pickled with protocol 5. A large one is written straight into a file, with the buffers of its arrays beside
+the pickle, so packing copies them once and a worker that maps the file not at all. A file holds the number of parts,
+their sizes, and then the parts at aligned offsets; the first part is the pickle.
+
+Unlike in actors' messages, everything from ``__main__`` travels by value, because workers never import the script.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import io
+import pickle
+import secrets
+import struct
+import sys
+import weakref
+from collections.abc import Callable, Container, Iterable
+from types import CodeType
+from typing import Any, NamedTuple, cast
+
+from ringcast.errors import CodecError, Unreachable
+
+from ...actors.actor import Actor
+from ...actors.bytecode import stamped, unstamped
+from ...actors.pickler import ByValuePickler, dumps
+from ...actors.ref import ActorRef
+from ..codec.exceptions import error_from_wire, error_to_wire, reduce_error
+from ..codec.pickles import refuse_detached
+from .files import Files
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Payload
+from .kept import Kept, size_of
+
+_SERIALIZED = (bytes, list, bytearray)
+_ALIGNMENT = 64
+_TEXT_MAX = 4096
+"""A longer str is pickled, so that it can become a file."""
+
+
+class Packed(NamedTuple):
+    """A payload, its size in bytes, the kept values that it refers to, and the handle of its own file."""
+
+    payload: Payload
+    size: int
+    kept: tuple[Kept[Any], ...] = ()
+    file: str | None = None
+
+
+class MissingModule(CodecError):
+    """A pickle names a module that is not here, or something that the module here lacks. `path` is the module."""
+
+
+class Packer:
+    """Packs and loads the payloads of one node or worker. Thread-safe."""
+
+    def __init__(self, node: str, files: Files, make_ref: Callable[[str, Any, str | None], object]) -> None:
+        """Write to the `files` of `node`, and bind loaded refs with `make_ref`."""
+        self.node, self.files, self._make_ref = node, files, make_ref
+
+    def dump(self, value: object, *, is_argument: bool = False, file_bytes: int = FILE_BYTES) -> Packed:
+        """Pack a value.
+
+        Args:
+            value: Anything that cloudpickle supports, and refs.
+            is_argument: Whether `Kept` handles in it are to be loaded as their values.
+            file_bytes: The size from which the value becomes a file.
+
+        Raises:
+            CodecError: If it cannot be pickled or stored.
+        """
+        if file_bytes and type(value) in NUMBERS:
+            return Packed(value, PAYLOAD_BYTES)
+        if file_bytes and type(value) is str and len(value) <= _TEXT_MAX:
+            return Packed(value, PAYLOAD_BYTES + len(value))
+        output = _Output()
+        pickler = _Pickler(output, is_argument, output.take_buffer)
+        pickler.run(value)
+        kept = tuple(pickler.kept)
+        handles = [one._handle for one in kept]
+        if not output.buffers and output.size < file_bytes:
+            body = b"".join(output.pieces)
+            return Packed([body, *handles] if kept else body, PAYLOAD_BYTES + output.size, kept)
+        file = self._store(output)
+        return Packed([file, *handles], size_of(file), kept, file)
+
+    def load(self, payload: Payload, *, resolved: Container[str] | None = None) -> Any:
+        """Return the value of a payload whose files are on this node, or of a file's content.
+
+        If `resolved` is given, kept arguments with other handles are loaded as handles.
+
+        Raises:
+            CodecError: If it does not load.
+            Unreachable: If a file is gone.
+        """
+        if payload.__class__ not in _SERIALIZED:
+            return payload
+        pickled, *buffers = self._open(payload)
+        unpickler = _Unpickler(io.BytesIO(pickled), buffers=buffers)
+        unpickler.bound = {"_ref": self._make_ref, "_kept": functools.partial(self._load_kept, resolved)}
+        try:
+            return unpickler.load()
+        except (CodecError, Unreachable):
+            raise
+        except ModuleNotFoundError as error:
+            raise MissingModule(f"a value does not load on node {self.node}: {error}", error.name) from error
+        except Exception as error:
+            raise CodecError(f"a value does not load on node {self.node}: {error!r}") from error
+
+    def dump_error(self, error: BaseException) -> Payload:
+        """Return the payload of a failure. This succeeds for any exception."""
+        return {"error": error_to_wire(error, self.node, self)}
+
+    def load_error(self, payload: Payload) -> BaseException:
+        """Return the exception of a failure, or a `RemoteError` if it does not load."""
+        return error_from_wire(payload["error"], self)
+
+    def pack(self, value: object, /) -> bytes:
+        """Pickle a value without using a file."""
+        output = _Output()
+        _Pickler(output, False, None).run(value)
+        return b"".join(output.pieces)
+
+    def unpack(self, data: bytes, /) -> object:
+        """Load the result of `pack`."""
+        return self.load(data)
+
+    def mentions(self, payload: Payload, names: Iterable[str]) -> bool:
+        """Return whether a payload's pickle contains one of these names."""
+        pickled = bytes(self._open(payload)[0]) if payload.__class__ in _SERIALIZED else b""
+        return any(name.encode() in pickled for name in names)
+
+    def _open(self, payload: Payload) -> list[Any]:
+        body = payload[0] if payload.__class__ is list else payload
+        return [body] if type(body) is bytes else _parts(self._view(body) if type(body) is str else memoryview(body))
+
+    def _load_kept(self, resolved: Container[str] | None, handle: str) -> Any:
+        return self.load([handle]) if resolved is None or handle in resolved else Kept[Any](handle)
+
+    def _view(self, handle: str) -> memoryview:
+        try:
+            return self.files.view(handle)
+        except OSError as error:
+            raise Unreachable(f"{Kept[Any](handle)!r} cannot be read on node {self.node}: {error.strerror}") from None
+
+    def _store(self, output: _Output) -> str:
+        sizes = [output.size, *map(len, output.buffers)]
+        pieces: list[bytes | memoryview] = [struct.pack(f"<{len(sizes) + 1}Q", len(sizes), *sizes)]
+        end = len(pieces[0])
+        for part, size in zip([output.pieces, *([buffer] for buffer in output.buffers)], sizes, strict=True):
+            pieces += [bytes(-end % _ALIGNMENT), *part]
+            end += -end % _ALIGNMENT + size
+        handle = f"{end}.{secrets.token_hex(12)}.{self.node}"
+        try:
+            self.files.create(handle)
+            self.files.write(handle, 0, pieces)
+        except OSError as error:
+            self.files.remove(handle)
+            raise CodecError(f"node {self.node} cannot store a value of {end} bytes: {error}") from error
+        return handle
+
+
+def _parts(content: memoryview) -> list[memoryview]:
+    (count,) = struct.unpack_from("<Q", content)
+    parts: list[memoryview] = []
+    end = 8 * (count + 1)
+    for size in struct.unpack_from(f"<{count}Q", content, 8):
+        end += -end % _ALIGNMENT + size
+        parts.append(content[end - size : end])
+    return parts
+
+
+class _Output:
+    """Collects a pickle and its large buffers without copying them."""
+
+    def __init__(self) -> None:
+        self.pieces: list[bytes | memoryview] = []
+        self.buffers: list[memoryview] = []
+        self.size = 0
+
+    def write(self, piece: bytes | pickle.PickleBuffer) -> None:
+        self.pieces.append(piece.raw() if isinstance(piece, pickle.PickleBuffer) else piece)
+        self.size += len(self.pieces[-1])
+
+    def take_buffer(self, buffer: pickle.PickleBuffer) -> bool:
+        """Return whether the buffer stays inside the pickle."""
+        if memoryview(buffer).nbytes < FILE_BYTES:
+            return True
+        self.buffers.append(buffer.raw())
+        return False
+
+
+class _Pickler(ByValuePickler):
+    def __init__(self, output: _Output, is_argument: bool, take_buffer: Callable[[Any], bool] | None) -> None:
+        cast("Any", super()).__init__(output, protocol=5, buffer_callback=take_buffer)
+        self.kept: list[Kept[Any]] = []
+        self._is_argument = is_argument
+
+    def run(self, value: object) -> None:
+        try:
+            cast("Any", self).dump(value)
+        except CodecError:
+            raise
+        except Exception as error:
+            raise CodecError(f"a task's function, argument or result cannot be pickled: {error}") from error
+
+    def reducer_override(self, obj: object) -> Any:
+        if obj is _ref or obj is _kept:
+            return NotImplemented
+        if type(obj) is CodeType:
+            return _load_code, (_dump_code(obj), obj.co_filename)
+        if isinstance(obj, ActorRef):
+            return _ref, (obj._type_name, obj._key, obj._node)
+        if self._is_argument and obj.__class__ is Kept:
+            self.kept.append(cast("Kept[Any]", obj))
+            return _kept, (self.kept[-1]._handle,)
+        if isinstance(obj, BaseException):
+            with contextlib.suppress(CodecError):
+                return reduce_error(obj)
+        if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
+            refuse_detached(obj, Actor)
+        reduced = cast("Any", super()).reducer_override(obj)
+        if isinstance(obj, type) and reduced is not NotImplemented and len(reduced) == 6:  # a class, by value
+            _is_own.setdefault(obj, True)
+            make, args, state, _, _, set_state = reduced
+            return make, args, (set_state, state), None, None, _set_class_state
+        return reduced
+
+
+class _Unpickler(pickle.Unpickler):
+    bound: dict[str, Any]
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        if module == __name__ and name in self.bound:
+            return self.bound[name]
+        try:
+            return super().find_class(module, name)
+        except AttributeError as error:
+            raise ModuleNotFoundError(str(error), name=module) from error
+
+
+def _ref(*parts: object) -> None:
+    """Stands for a ref in a pickle; `_Unpickler` substitutes the function that makes one."""
+
+
+def _kept(handle: str) -> None:
+    """Stands for a kept value in a pickle; `_Unpickler` substitutes the function that loads it."""
+
+
+_is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
+"""For each class that has travelled by value, whether this process defined it."""
+
+
+def _set_class_state(cls: type, how: tuple[Callable[[type, Any], object], Any]) -> None:
+    """Fill in a received class. When one of our own returns, cloudpickle would replace its methods with copies."""
+    if not _is_own.setdefault(cls, False):
+        how[0](cls, how[1])
+
+
+@functools.lru_cache(maxsize=1024)
+def _dump_code(code: CodeType) -> bytes:
+    return stamped(dumps(code))
+
+
+@functools.lru_cache(maxsize=1024)
+def _load_code(pickled: bytes, filename: str) -> CodeType:
+    return _in_file(pickle.loads(unstamped(pickled)), filename)
+
+
+def _in_file(code: CodeType, filename: str) -> CodeType:
+    """Restore the file name for tracebacks; some versions of cloudpickle drop it."""
+    constants = tuple(_in_file(it, filename) if type(it) is CodeType else it for it in code.co_consts)
+    return code.replace(co_filename=filename, co_consts=constants)

@@ -1,0 +1,68 @@
+"""`Progress`: shows how far a map is, as a bar on a terminal and as log lines elsewhere."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from time import monotonic
+from typing import TYPE_CHECKING, ClassVar
+
+from ringcast.logger import get_logger
+
+if TYPE_CHECKING:
+    import rich.progress
+
+LOG_SECONDS = 10.0
+
+
+class Progress:
+    """The progress display of one map."""
+
+    _bars: ClassVar[rich.progress.Progress | None] = None
+    """The display that concurrent maps share, because a terminal has room for only one."""
+    _open_bars: ClassVar[int] = 0
+
+    def __init__(self, label: str, total: int | None) -> None:
+        """Begin to show progress; `total` is None if the number of items is unknown."""
+        self._label, self._total, self._done, self._began = label, total, 0, monotonic()
+        self._is_finished = False
+        self._bar = self._add_bar() if sys.stderr and sys.stderr.isatty() else None
+        if self._bar is None:
+            self._timer = asyncio.get_running_loop().call_later(LOG_SECONDS, self._log)
+
+    def update(self, done: int, *, is_finished: bool) -> None:
+        """Record the number of finished items."""
+        if self._is_finished:
+            return
+        self._done, self._is_finished = done, is_finished
+        if self._bar is not None and Progress._bars is not None:
+            Progress._bars.update(self._bar, completed=done)
+            Progress._open_bars -= is_finished
+            if not Progress._open_bars:
+                Progress._bars.stop()
+                Progress._bars = None
+        elif is_finished:
+            self._timer.cancel()
+            self._log()
+
+    def _log(self) -> None:
+        fields = {"done": self._done, "total": self._total, "seconds": round(monotonic() - self._began, 1)}
+        get_logger("ringcast").info("map progress", map=self._label, **fields)
+        if not self._is_finished:
+            self._timer = asyncio.get_running_loop().call_later(LOG_SECONDS, self._log)
+
+    def _add_bar(self) -> rich.progress.TaskID:
+        from rich import console, progress  # late: slow to import
+
+        if Progress._bars is None:
+            Progress._bars = progress.Progress(
+                progress.TextColumn("{task.description}", markup=False),
+                progress.BarColumn(),
+                progress.MofNCompleteColumn(),
+                progress.TimeRemainingColumn(elapsed_when_finished=True),
+                console=console.Console(stderr=True),
+                redirect_stdout=sys.stdout.isatty(),
+            )
+            Progress._bars.start()
+        Progress._open_bars += 1
+        return Progress._bars.add_task(self._label, total=self._total)

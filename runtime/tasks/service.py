@@ -1,0 +1,126 @@
+"""`TaskService`: a node's entry to tasks. It loads and starts nothing until a task is submitted in the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed
+
+from .capacity import TASKS, Hello
+from .hardware import hardware
+from .kept import fetchers
+
+if TYPE_CHECKING:
+    from ...discovery.member import View
+    from ...security.trust import Trust
+    from ..activation.host import Host
+    from ..codec.codec import Codec
+    from ..config import NodeConfig
+    from ..routing.node_calls import NodeCalls
+    from .dispatcher import Dispatcher
+    from .engine import Engine
+
+
+class TaskService:
+    """The tasks of one run of a node."""
+
+    def __init__(
+        self, host: Host, calls: NodeCalls, codec: Codec, config: NodeConfig, trust: Trust, data_dir: str | None
+    ) -> None:
+        """Register the verb through which other members reach the engine. `codec` must not use pickle."""
+        self._host, self._calls, self._codec, self._config = host, calls, codec, config
+        self._trust, self._data_dir = trust, data_dir
+        self._engine: Engine | None = None
+        allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
+        limits = config.task_slots, 0, config.task_memory, config.async_tasks
+        self._hello = Hello(*hardware(), *limits, allows_pickle, config.max_message_bytes)
+        self.features = {} if trust.is_limited else {TASKS: self._hello.summary}
+        calls.verbs["tasks.deliver"] = self._deliver
+        fetchers[self] = None
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the node runs on the caller's event loop."""
+        host = self._host
+        return host.ended is None and host.kinds.view is not None and host.loop is asyncio._get_running_loop()
+
+    def knows(self, node: str) -> bool:
+        """Return whether `node` is a member."""
+        return node in self._host.kinds.members
+
+    def dispatcher(self) -> Dispatcher:
+        """Return the dispatcher for this node's tasks. May be called from any thread."""
+        if self._engine is None and self._host.ended is None and not self.is_current:
+
+            async def on_loop() -> Dispatcher:
+                return self.dispatcher()
+
+            return asyncio.run_coroutine_threadsafe(on_loop(), self._host.loop).result(self._config.ask_timeout)
+        return self._started().submitter
+
+    async def fetch(self, handle: str) -> Any:
+        """Return a copy of a kept value."""
+        return await self._started().fetch(handle)
+
+    def reserve(self, most: int | None = None) -> AbstractAsyncContextManager[int]:
+        """Take this node's slots, or at most `most` of them, away from tasks for the duration of a block.
+
+        The block begins when running tasks have freed them, and is given their number, which may be 0.
+        """
+        return self._started().reserve(most)
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return the tasks that wait or run on this node, in groups. The cost does not grow with the waiting tasks.
+
+        A group has ``function``, ``state`` ("waiting" or "running"), ``submitter`` (a node id), ``count``, and the
+        ``age`` of its oldest task in seconds.
+        """
+        return [] if self._engine is None else self._engine.snapshot()
+
+    def stats(self) -> dict[str, int | float]:
+        """Return the counters by name."""
+        engine = self._engine
+        return {
+            "tasks_run": engine.runner.tasks_run if engine else 0,
+            "tasks_running": sum(run.task is not None for run in engine.runner.runs.values()) if engine else 0,
+            "tasks_waiting": engine.submitter.backlog.count if engine else 0,
+            "tasks_again": engine.submitter.tasks_again if engine else 0,
+            "workers_lost": engine.runner.workers_lost if engine else 0,
+        }
+
+    def view_changed(self, view: View) -> None:
+        """Follow a new view."""
+        if self._engine is not None:
+            self._engine.roster.install(view)
+
+    async def leave(self, seconds: float, actors: Awaitable[object]) -> None:
+        """Wait for `actors` to drain, and let running tasks finish within `seconds`."""
+        await (actors if self._engine is None else self._engine.leave(seconds, actors))
+
+    async def stop(self, why: str) -> None:
+        """Fail all tasks, and end the workers."""
+        fetchers.pop(self, None)
+        if self._engine is not None:
+            await self._engine.stop(why)
+
+    def _started(self) -> Engine:
+        host = self._host
+        if host.ended is not None:
+            raise NodeStopped(host.ended, certainty=NOT_SENT, node=host.node_id)
+        if self._engine is None:
+            from .engine import Engine  # late: it loads cloudpickle and the rest of this package
+
+            if self._trust.is_limited:
+                raise NotAllowed(f"node {host.node_id} has a limited credential: it runs no tasks and keeps no values")
+            assert host.kinds.view is not None, "only members use tasks"
+            self._engine = Engine(host, self._calls, self._codec, self._hello, self._config.task_bytes, self._data_dir)
+            self._engine.roster.install(host.kinds.view)
+            if host.is_leaving:
+                self._engine.runner.leave()
+        return self._engine
+
+    async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
+        return self.knows(node) and self._started().channels.receive(node, session, offset, piece)

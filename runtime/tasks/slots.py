@@ -1,0 +1,143 @@
+"""The runner's scheduling rules: whose offer to take next, and when a chunk may start. Pure.
+
+Each request has a `Ticket`, which normally reserves the resources for its chunk. Submitters are served in turn. If the
+next one's tasks need more than is free, smaller tasks wait too, because they would otherwise starve the large ones.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from .capacity import Resources
+
+ANSWER_SECONDS = 1.0
+"""How long resources stay reserved for a submitter that does not answer."""
+
+HOLD_SECONDS = 0.2
+"""How long a chunk without a reservation may wait for resources before it is given back."""
+
+AHEAD = 1 / 20
+"""A second chunk is requested ahead if fetching one takes more than this fraction of running one."""
+
+
+@dataclass(slots=True, eq=False)
+class Offer:
+    """A lane of a submitter that has waiting tasks.
+
+    Attributes:
+        credit: How many more requests may be sent. Each chunk adds two, so a single task causes few requests.
+        fetch_seconds: How long the last request took; 0 if chunks must not be requested ahead.
+        run_seconds: How long the last chunk ran.
+    """
+
+    node: str
+    lane: int
+    needs: Resources
+    credit: int = 1
+    fetch_seconds: float = 0.0
+    run_seconds: float = float("inf")
+
+
+@dataclass(slots=True, eq=False)
+class Ticket:
+    """A request, and later its chunk. `since` is when it was sent, answered or started, whichever was last."""
+
+    number: int
+    offer: Offer
+    since: float
+    is_reserved: bool = False
+    is_answered: bool = False
+
+
+class Slots:
+    """The resources of one node, and the offers that compete for them."""
+
+    def __init__(self) -> None:
+        """Start without resources."""
+        self.total = self.used = Resources()
+        self.pending: dict[int, Ticket] = {}
+        """The tickets whose chunks have not started."""
+        self._offers: dict[str, dict[int, Offer]] = {}
+        self._numbers = itertools.count()
+
+    def offer(self, node: str, lane: int, needs: Resources) -> None:
+        """Record an offer."""
+        self._offers.setdefault(node, {})[lane] = Offer(node, lane, needs)
+
+    def withdraw(self, node: str, lane: int) -> None:
+        """Forget an offer."""
+        self._offers.get(node, {}).pop(lane, None)
+
+    def forget(self, node: str) -> list[Ticket]:
+        """Forget a node's offers, and return its pending tickets."""
+        self._offers.pop(node, None)
+        return [ticket for ticket in self.pending.values() if ticket.offer.node == node]
+
+    def requests(self, now: float) -> Iterator[Ticket]:
+        """Yield the requests to send."""
+        while (offer := (fitting := self._next()) or self._ahead()) is not None:
+            offer.credit -= 1
+            lanes = self._offers[offer.node] = self._offers.pop(offer.node)  # both move to the end of their turn
+            lanes[offer.lane] = lanes.pop(offer.lane)
+            ticket = Ticket(next(self._numbers), offer, now)
+            self.pending[ticket.number] = ticket
+            self._reserve(ticket, fitting is not None)
+            yield ticket
+
+    def answered(self, ticket: Ticket, now: float, *, may_fetch_ahead: bool) -> None:
+        """Note that a ticket's chunk has arrived."""
+        ticket.offer.credit = max(ticket.offer.credit, 0) + 2
+        ticket.offer.fetch_seconds = now - ticket.since if may_fetch_ahead else 0.0
+        ticket.is_answered, ticket.since = True, now
+
+    def starts(self, now: float) -> Iterator[Ticket]:
+        """Yield the tickets whose chunks start now."""
+        for ticket in list(self.pending.values()):
+            if ticket.is_answered and (ticket.is_reserved or self.total.plus(self.used, -1).covers(ticket.offer.needs)):
+                self._reserve(ticket, True)
+                ticket.since = now
+                yield self.pending.pop(ticket.number)
+
+    def finish(self, ticket: Ticket, now: float) -> None:
+        """Release a ticket, whether or not its chunk has run."""
+        self._reserve(ticket, False)
+        if self.pending.pop(ticket.number, None) is None:
+            ticket.offer.run_seconds = now - ticket.since
+
+    def expire(self, now: float) -> list[Ticket]:
+        """End the reservations of unanswered requests, and return the tickets whose chunks must be given back."""
+        held: list[Ticket] = []
+        for ticket in self.pending.values():
+            if ticket.is_answered and now >= ticket.since + HOLD_SECONDS:
+                ticket.offer.run_seconds = float("inf")
+                held.append(ticket)
+            elif not ticket.is_answered and now >= ticket.since + ANSWER_SECONDS:
+                ticket.offer.credit = 0
+                self._reserve(ticket, False)
+        return held
+
+    def _open(self) -> Iterator[Offer]:
+        for lanes in self._offers.values():
+            yield from (offer for offer in lanes.values() if offer.credit > 0 and self.total.covers(offer.needs))
+
+    def _next(self) -> Offer | None:
+        free = self.total.plus(self.used, -1)
+        for offer in self._open():
+            if free.covers(offer.needs):
+                return offer
+            free = free.plus(offer.needs, -1)
+        return None
+
+    def _ahead(self) -> Offer | None:
+        """Return the offer to request a chunk from although nothing is free. Competing offers rule this out."""
+        offers = list(itertools.islice(self._open(), 2))
+        if len(offers) != 1 or offers[0].fetch_seconds <= AHEAD * offers[0].run_seconds:
+            return None
+        return offers[0] if len(self.pending) < self.total.fits(offers[0].needs) else None
+
+    def _reserve(self, ticket: Ticket, is_reserved: bool) -> None:
+        if is_reserved != ticket.is_reserved:
+            ticket.is_reserved = is_reserved
+            self.used = self.used.plus(ticket.offer.needs, 1 if is_reserved else -1)

@@ -1,0 +1,314 @@
+"""`Submitter`: offers a member's waiting tasks, hands out chunks, and settles or retries what comes back."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import random
+from collections.abc import Callable
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, NodeStopped, NotAllowed, Unreachable, WorkerLost
+
+from ...actors.supervision import Backoff
+from .backlog import PREFER_SECONDS, Backlog, Chunk, Lane
+from .capacity import Demand, Resources
+from .channels import Channels
+from .dispatcher import Packing
+from .execution import Refused
+from .jobs import Failed, Job, Payload, Sink, Span
+from .orders import Orders
+from .packing import Packer
+from .plain import Plain
+from .roster import Roster
+from .transfers import Transfers
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+
+WARN_SECONDS = 10.0
+"""How long tasks wait for a suitable member before a warning is logged."""
+
+SWEPT_AT_ONCE = 1000
+"""Cancelled tasks are removed from a longer lane only periodically, because that takes a pass over the lane."""
+
+_INDIRECT = frozenset({list, dict})
+
+
+class Submitter:
+    """The `Dispatcher` of a member."""
+
+    def __init__(
+        self,
+        host: Host,
+        channels: Channels,
+        roster: Roster,
+        transfers: Transfers,
+        packer: Packer,
+        plain: Plain,
+        task_bytes: int,
+    ) -> None:
+        """Register the handlers of runners' messages."""
+        self._channels, self._roster, self._transfers = channels, roster, transfers
+        self._packer, self._plain, self._log = packer, plain, host.log
+        self._orders = Orders(packer, transfers)
+        self.packing: Packing = self._orders
+        self.loop, self.task_bytes = host.loop, task_bytes
+        self.listeners: dict[Callable[[], None], None] = {}
+        self.stopped: str | None = None
+        self.backlog = Backlog()
+        self.chunks: dict[tuple[str, int], Chunk] = {}
+        self.tasks_again = 0
+        self._delayed: dict[Span, asyncio.TimerHandle] = {}
+        self._random = random.Random()
+        self._context = contextvars.Context()
+        self._changed = asyncio.Event()
+        self._is_due = self._is_ticking = self._has_cancels = self._needs_sweep = False
+        channels.handlers.update(
+            request=self._on_request, report=self._on_report, refusal=self._on_refusal, death=self._on_death
+        )
+
+    @property
+    def waiting(self) -> int:
+        """The number of tasks from `submit` that wait to be sent."""
+        return self.backlog.submits
+
+    @property
+    def slots(self) -> int:
+        """The number of slots in the cluster."""
+        return sum(capacity.resources.slots for capacity in self.backlog.capacities.values())
+
+    def width(self, job: Job) -> int:
+        """Return how many of a job's tasks can run at once."""
+        return self.backlog.width(self._demand(job))
+
+    def add(self, span: Span) -> None:
+        """Queue new tasks."""
+        span.since = monotonic()
+        self._queue(span, span.since)
+
+    def cancel(self, sink: Sink) -> None:
+        """Cancel the tasks of a sink."""
+        sink.is_cancelled = self._has_cancels = self._needs_sweep = True
+        self._advance_soon()
+
+    def members_changed(self) -> None:
+        """Follow the roster."""
+        self.backlog.capacities = self._roster.capacities
+        self._advance_soon()
+        for listener in list(self.listeners):
+            listener()
+
+    def lost(self, node: str) -> None:
+        """Retry or fail the tasks that were on a node that is gone."""
+        self.backlog.forget(node)
+        self._orders.forget(node)
+        for key in [key for key in reversed(self.chunks) if key[0] == node]:
+            for span in reversed(self.chunks.pop(key).spans):
+                what = f"task {span.job.name} was on node {node}, which has left or was lost; {_no_retry(span)}"
+                self._retry(span, Unreachable(what, method=span.job.name, node=node))
+
+    def close(self, why: str) -> None:
+        """Accept no more tasks, and fail those that wait."""
+        self.stopped = why
+        for span in list(self._delayed):
+            self._resume(span)
+        for lane in list(self.backlog.lanes.values()):
+            self._put_back(self.backlog.remove(lane))
+        self.members_changed()
+
+    async def drained(self) -> None:
+        """Wait until no task that is still wanted is running."""
+        while any(not span.sink.is_cancelled for chunk in self.chunks.values() for span in chunk.spans):
+            self._changed.clear()
+            await self._changed.wait()
+
+    def stop(self, why: str) -> None:
+        """Fail all tasks."""
+        self.close(why)
+        while self.chunks:
+            for span in self.chunks.popitem()[1].spans:
+                span.fail(NodeStopped(f"task {span.job.name} was abandoned: {why}", method=span.job.name))
+
+    # ---- waiting tasks ---------------------------------------------------------------------------
+
+    def _demand(self, job: Job) -> Demand:
+        if job.demand is None:
+            options = job.options
+            needs = Resources(0, options.memory, 1) if job.is_async else Resources(options.slots, options.memory)
+            only = self._roster.me if options.is_local else None
+            job.demand = Demand(needs, options.labels, only, not job.is_declared)
+        return job.demand
+
+    def _queue(self, span: Span, now: float, *, is_first: bool = False) -> None:
+        if self.stopped is not None:
+            certainty = MAYBE_EXECUTED if span.was_sent else NOT_SENT
+            span.fail(NodeStopped(f"task {span.job.name}: {self.stopped}", certainty=certainty, method=span.job.name))
+        elif not span.sink.is_cancelled:
+            demand = self._demand(span.job)
+            if span.prefers or span.refusals:
+                demand = demand._replace(prefers=span.prefers, refused_by=tuple(sorted(span.refusals or ())))
+            self.backlog.add(span, demand, now, is_first=is_first)
+            self._advance_soon()
+
+    def _put_back(self, spans: list[Span]) -> None:
+        for span in reversed(spans):
+            self._queue(span, monotonic(), is_first=True)
+
+    def _advance_soon(self) -> None:
+        self._changed.set()
+        if not self._is_due:
+            self._is_due = True
+            self.loop.call_soon(self._advance, context=self._context)
+
+    def _advance(self) -> None:
+        """Send the cancellations, offers and withdrawals that are due."""
+        self._is_due = False
+        backlog, send, now = self.backlog, self._channels.send, monotonic()
+        if self._has_cancels:
+            self._has_cancels = False
+            self._sweep(SWEPT_AT_ONCE)
+            for (node, number), chunk in self.chunks.items():
+                if ranges := chunk.cancelled():
+                    send(node, "cancel", number, ranges)
+        for nodes in ([self._roster.me], self._roster.hellos):  # what this node starts at once causes no traffic
+            for node, lane in backlog.offers(nodes, now):
+                send(node, "offer", lane.number, *lane.demand.needs)
+            self._channels.deliver_own()
+        for lane in list(backlog.lanes.values()):
+            if lane.count and not lane.offered:
+                self._check_unwanted(lane, now)
+        for lane in backlog.close_empty():
+            for node in lane.offered:
+                send(node, "withdraw", lane.number)
+        if backlog.lanes and not self._is_ticking:
+            self._is_ticking = True
+            self.loop.call_later(PREFER_SECONDS / 2, self._tick)
+
+    def _tick(self) -> None:
+        self._is_ticking = False
+        if self._needs_sweep:
+            self._needs_sweep = False
+            self._sweep(self.backlog.count)
+        self._advance()
+
+    def _sweep(self, longest: int) -> None:
+        for lane in self.backlog.lanes.values():
+            if len(lane.spans) <= longest:
+                self.backlog.remove(lane, only_cancelled=True)
+
+    def _check_unwanted(self, lane: Lane, now: float) -> None:
+        """Fail tasks that every suitable member refuses, and warn about tasks that no member suits."""
+        backlog = self.backlog
+        if backlog.is_refused(lane.demand):
+            for span in backlog.remove(lane):
+                what = f"task {span.job.name} cannot run: without pickle, nodes run only functions declared with @task"
+                span.fail(next(iter(span.refusals.values())) if span.refusals else NotAllowed(what))
+        elif now >= lane.since + WARN_SECONDS and not lane.has_warned and not backlog.able(lane.demand):
+            lane.has_warned = True
+            fields = {
+                "function": lane.spans[0].job.name,
+                "waiting": lane.count,
+                "missing": backlog.missing(lane.demand),
+            }
+            self._log.warning("tasks wait for a node that can run them", **fields)
+
+    # ---- chunks ----------------------------------------------------------------------------------
+
+    def _on_request(self, node: str, number: int, lane: int) -> None:
+        self._advance_soon()
+        while (chunk := self.backlog.take(lane, node, monotonic())) is not None:
+            self.chunks[node, number] = chunk
+            try:
+                order = self._orders.order(chunk, node)
+                if not self._roster.pickles_with(node):
+                    order = self._plain.encode_order(order)
+            except Refused as refused:
+                self._on_refusal(node, number, *refused.args[0])
+            else:
+                self._channels.send(node, "chunk", number, *order)
+                return
+        self._channels.send(node, "nothing", number)
+
+    def _on_report(self, node: str, number: int, results: list[Any], size: int, seconds: float, remaining: int) -> None:
+        chunk = self.chunks[node, number]
+        job, each = chunk.job, size // max(len(results), 1)
+        if seconds:
+            job.measured(len(results), seconds, max(each, chunk.spans[0].task_bytes))
+        if not self._roster.pickles_with(node):
+            results = [self._plain.decode_result(result, keep=job.options.keep) for result in results]
+        finished = chunk.pop(len(results))
+        self._put_back(chunk.trim(remaining))
+        if not remaining:
+            del self.chunks[node, number]
+            self._changed.set()
+        are_direct, end = _INDIRECT.isdisjoint(map(type, results)), 0
+        for span in finished:
+            start, end = end, end + len(span.payloads)
+            if are_direct:
+                span.sink.deliver(span.index, results[start:end], each * (end - start))
+            else:
+                for offset, result in enumerate(results[start:end]):
+                    self._settle(span.part(offset, offset + 1), result, each)
+
+    def _settle(self, span: Span, result: Payload, size: int) -> None:
+        """Deliver the result of one task, which may be a failure or a file."""
+        options = span.job.options
+        if result.__class__ is dict:
+            error = self._packer.load_error(result)
+            if isinstance(error, options.retry_on):
+                self._retry(span, error, Backoff().delay(span.failures + 1, self._random))
+            else:
+                span.fail(error)
+            return
+        if result.__class__ is list:
+            result = self._transfers.own(result[0]) if options.keep else self._take_file(result[0])
+        span.sink.deliver(span.index, [result], size)
+
+    def _take_file(self, handle: str) -> bytearray | Failed:
+        try:
+            return self._packer.files.read(handle)
+        except (OSError, MemoryError) as error:
+            return Failed(CodecError(f"node {self._roster.me} has no room for the result of a task: {error!r}"))
+        finally:
+            self._transfers.remove(handle)
+
+    def _on_refusal(self, node: str, number: int, tasks: int, why: str, module: str | None, is_forbidden: bool) -> None:
+        chunk = self.chunks.pop((node, number))
+        refused = [] if module is not None and self._orders.learn(chunk, node, module) else chunk.pop(tasks)
+        for span in refused:
+            error = (NotAllowed if is_forbidden else CodecError)(f"node {node} cannot run task {span.job.name}: {why}")
+            span.refusals = {**(span.refusals or {}), node: error}
+        self._put_back([*refused, *chunk.spans])
+        self._advance_soon()
+
+    def _on_death(self, node: str, number: int, offset: int, how: str) -> None:
+        chunk = self.chunks.pop((node, number))
+        before, blamed = chunk.pop(offset), chunk.pop(1)
+        self._put_back(list(chunk.spans))
+        for span in blamed:
+            what = f"the worker of task {span.job.name} on node {node} {how}; {_no_retry(span)}"
+            self._retry(span, WorkerLost(what, method=span.job.name, node=node))
+        self._put_back(before)
+        self._advance_soon()
+
+    def _retry(self, span: Span, error: BaseException, delay: float = 0.0) -> None:
+        """Count a failed run. Queue the tasks again, or fail them with `error` if they have no retry left."""
+        span.failures += 1
+        if span.failures > span.job.options.retries or span.sink.is_cancelled or self.stopped is not None:
+            span.fail(error)
+            return
+        self.tasks_again += len(span.payloads)
+        if delay:
+            self._delayed[span] = self.loop.call_later(delay, self._resume, span)
+        else:
+            self._put_back([span])
+
+    def _resume(self, span: Span) -> None:
+        self._delayed.pop(span).cancel()
+        self._put_back([span])
+
+
+def _no_retry(span: Span) -> str:
+    return f"that was run {span.failures + 1}, with retries={span.job.options.retries}"
