@@ -64,14 +64,20 @@ from .errors import (
     StoreError,
     Unreachable,
     VersionConflict,
+    WorkerLost,
     WrongArguments,
 )
 from .runtime.clients.client import Client
 from .runtime.config import NodeConfig
 from .runtime.flow.dead_letters import DeadLetter
 from .runtime.links.authorization import ActorName, Authorize
+from .runtime.node.executor import Executor
 from .runtime.node.node import Node
 from .runtime.run import run
+from .runtime.tasks.api import Tasks
+from .runtime.tasks.kept import Kept
+from .runtime.tasks.options import task
+from .runtime.tasks.results import Results
 from .security.credential import Credential
 from .security.identity import Identity
 from .security.material import Certificates
@@ -106,9 +112,11 @@ __all__ = [
     "DurableActor",
     "Event",
     "Every",
+    "Executor",
     "Fatal",
     "HandshakeRefused",
     "Identity",
+    "Kept",
     "Labels",
     "LeaseLost",
     "LeaseRegained",
@@ -133,6 +141,7 @@ __all__ = [
     "RemoteError",
     "RestForOne",
     "Restart",
+    "Results",
     "Ring",
     "RingcastError",
     "SecurityError",
@@ -140,11 +149,13 @@ __all__ = [
     "StaleActivation",
     "StoreError",
     "Supervisor",
+    "Tasks",
     "Timer",
     "Unreachable",
     "VersionConflict",
     "View",
     "ViewChanged",
+    "WorkerLost",
     "WrongArguments",
     "Zeroconf",
     "broadcast",
@@ -153,6 +164,7 @@ __all__ = [
     "props",
     "run",
     "submit",
+    "task",
     "tell",
     "using",
     "watching",

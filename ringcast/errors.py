@@ -11,6 +11,7 @@ are kept when an error is pickled or sent to another node.
     │   ├── ActorStopped          the actor has ended permanently
     │   ├── CallCycle             a call chain returned to an actor that waits for it
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
+    │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
     ├── NotAMessage               no such message on this actor class (also an AttributeError)
     ├── RemoteError               a handler's exception cannot be rebuilt in this process
@@ -27,6 +28,7 @@ are kept when an error is pickled or sent to another node.
 from __future__ import annotations
 
 import enum
+from concurrent.futures import BrokenExecutor
 from typing import Any, Self
 
 
@@ -140,6 +142,10 @@ class CallCycle(CallError):
 
 class WrongArguments(CallError, TypeError):
     """The arguments do not match the handler's signature on the actor's node. The handler has not run."""
+
+
+class WorkerLost(CallError, BrokenExecutor):
+    """The worker process of a task died, and the task has no retry left. Other tasks and executors keep working."""
 
 
 class NodeStopped(CallError):

@@ -46,6 +46,8 @@ _MINIMUMS = {
     "client_unsent_bytes": 65536,
     "bulk_window_bytes": 65536,
     "dead_letters": 0,
+    "async_tasks": 0,
+    "task_bytes": 1024,
     "max_state_bytes": 1024,
 }
 """The minimum value of each integer option."""
@@ -116,6 +118,11 @@ class NodeConfig:
             callers wait longer for an unreachable store.
         store_start_timeout: How long a starting node waits for an explicitly configured store; 0 means one attempt.
         root: The supervision strategy for spawned actors without a parent actor. Must be `OneForOne`.
+        task_slots: Cores for tasks on this node. None divides the machine's cores among its nodes; with 0 the node only
+            submits.
+        task_memory: Bytes against which the ``memory`` of running tasks is counted. None divides the machine's memory.
+        async_tasks: Maximum number of ``async def`` tasks that run on this node's event loop at once.
+        task_bytes: Size of a map's unread results from which it starts no new work.
     """
 
     ask_timeout: float = 30.0
@@ -156,6 +163,10 @@ class NodeConfig:
     max_state_bytes: int = 8 << 20
     store_timeout: float = 5.0
     store_start_timeout: float = 0.0
+    task_slots: int | None = None
+    task_memory: int | None = None
+    async_tasks: int = 100
+    task_bytes: int = 64 << 20
 
     def __post_init__(self) -> None:
         """Validate the options.
@@ -186,6 +197,10 @@ class NodeConfig:
             or not (0 < self.client_share <= 1)
         ):
             raise ConfigError(f"NodeConfig(client_share={self.client_share!r}): it takes a number above 0, at most 1")
+        for name in ("task_slots", "task_memory"):
+            value = getattr(self, name)
+            if value is not None and (type(value) is not int or value < 0):
+                raise ConfigError(f"NodeConfig({name}={value!r}): it takes a whole number, at least 0, or None")
         for name, least in _MINIMUMS.items():
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int) or value < least:

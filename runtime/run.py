@@ -17,6 +17,11 @@ def run(main: Any) -> Any:
     them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly.
     """
     gc.freeze()
+    return run_on_new_loop(main)
+
+
+def run_on_new_loop(main: Any) -> Any:
+    """Run a coroutine on a new event loop, using uvloop if it is installed."""
     if sys.platform != "win32":
         try:
             import uvloop

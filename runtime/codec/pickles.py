@@ -59,6 +59,17 @@ def loads(data: bytes, ref_from_wire: Callable[[list[Any]], object]) -> object:
         raise CodecError(f"a pickled value does not load on this node: {error!r}") from error
 
 
+def refuse_detached(obj: object, actor_type: type | tuple[type, ...]) -> None:
+    """Raise `CodecError` for an object whose copy would be detached from the original."""
+    if isinstance(obj, actor_type):
+        raise CodecError(ACTOR_REFUSED)
+    if isinstance(obj, io.IOBase) and not isinstance(obj, _IN_MEMORY):
+        raise CodecError(f"an open file ({type(obj).__qualname__}) cannot travel: send its path")
+    if isinstance(obj, _SIGNALS):
+        what = "asyncio.Event" if isinstance(obj, asyncio.Event) else "asyncio.Queue"
+        raise CodecError(f"an {what} cannot travel, because the copy would be detached: pass a ref, and call that")
+
+
 def _unstamped(data: bytes) -> bytes:
     try:
         return unstamped(data)
@@ -91,15 +102,8 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
                     return "class", wire_name(obj)
             elif isinstance(obj, self._ref_type):
                 return "ref", self._ref_to_wire(obj)
-            elif isinstance(obj, self._refused):
-                raise CodecError(ACTOR_REFUSED)
-            elif isinstance(obj, io.IOBase) and not isinstance(obj, _IN_MEMORY):
-                raise CodecError(f"an open file ({type(obj).__qualname__}) cannot travel: send its path")
-            elif isinstance(obj, _SIGNALS):
-                what = "asyncio.Event" if isinstance(obj, asyncio.Event) else "asyncio.Queue"
-                raise CodecError(
-                    f"an {what} cannot travel, because the copy would be detached: pass a ref, and call that"
-                )
+            else:
+                refuse_detached(obj, self._refused)
             return None
 
         def reducer_override(self, obj: object) -> Any:

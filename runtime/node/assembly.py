@@ -29,6 +29,7 @@ from ..routing.router import Router
 from ..shared.shared import Shared
 from ..stores import Store
 from ..supervision.lifecycle import Lifecycle
+from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
 from .options import Options, is_default_store
 
@@ -102,6 +103,8 @@ class Parts:
         self.shared = shared
         shared.attach(host, router, system, self.store)
         self.features = {} if self.trust.is_limited else {SHARED: "yes" if is_default_store(store) else WITH_STORE}
+        self.tasks = TaskService(host, system, plain, config, self.trust, options.data_dir)
+        self.features |= self.tasks.features
         lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -102,6 +102,7 @@ class ClusterEvents:
         lifecycle.watchers.view_changed(view)
         lifecycle.watched.view_changed(view)
         lifecycle.handover.view_changed(view)
+        parts.tasks.view_changed(view)
         parts.shared.view_changed(view)
 
     def _fence(self, me: Member) -> None:

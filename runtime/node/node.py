@@ -43,6 +43,8 @@ from ..logs.setup import set_up_logs
 from ..routing.router import Router
 from ..shared.shared import Shared
 from ..stores import Store
+from ..tasks.api import TaskMethods
+from ..tasks.dispatcher import Dispatcher
 from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
@@ -67,7 +69,7 @@ def _nothing() -> None:
     """Do nothing. Stands in for the unsubscribe callback until the node has started."""
 
 
-class Node(SharedAccess):
+class Node(SharedAccess, TaskMethods):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::
@@ -318,7 +320,8 @@ class Node(SharedAccess):
         """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
         with contextlib.suppress(Exception):
             await self._membership.announce_leaving()
-        await asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
+        drained = asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))
+        await self._parts.tasks.leave(patience, drained)
         await self._parts.lifecycle.watchers.handed_over(patience)
         await self._spawner.handed_over(patience)
         await self._shared.leave(patience)
@@ -336,6 +339,7 @@ class Node(SharedAccess):
         self._shared.stop(why)
         self._parts.registry.stop()
         self._parts.gateway.stop()
+        await self._parts.tasks.stop(why)
         await self._parts.peers.stop()
         await self._host.stop_background()
         await self._parts.store.stop()
@@ -439,6 +443,10 @@ class Node(SharedAccess):
         target = require_ref(ref, "locate")
         return self._kinds.members[await self._spawner.locate(target)]
 
+    def _task_dispatcher(self) -> Dispatcher:
+        self._require_running("tasks")
+        return self._parts.tasks.dispatcher()
+
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
         return self._shared.open(what, *args, **options)
 
@@ -534,6 +542,7 @@ class Node(SharedAccess):
             **self._parts.peers.stats(),
             **self._parts.gateway.stats(),
             **self._parts.store.stats(),
+            **self._parts.tasks.stats(),
             **{f"membership_{name}": value for name, value in self._membership.stats().items()},
             "dead_letters": self.dead_letters.total,
             "forwarded": self._parts.incoming.forwarded,

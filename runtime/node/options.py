@@ -64,6 +64,7 @@ class Options:
     split_brain: str = "majority"
     describe: Callable[[Trust], StoreUser] | None = None
     """Describes this node to other nodes that open the same store."""
+    data_dir: str | None = None
 
     @property
     def is_local(self) -> bool:
@@ -110,7 +111,8 @@ def options(
     if bootstrap not in ("auto", "join"):
         raise ConfigError(f'bootstrap={bootstrap!r}: it takes "auto", or "join" for a node that never begins a cluster')
     split_brain = _split_brain(split_brain or variable("RINGCAST_SPLIT_BRAIN", environment) or "majority")
-    archive = _archive(data_dir if data_dir is not None else variable("RINGCAST_DATA_DIR", environment))
+    data_dir = data_dir if data_dir is not None else variable("RINGCAST_DATA_DIR", environment)
+    archive = _archive(data_dir)
     unique = archive.node_id if archive is not None else None
     certificates = tls if tls is not None else _certificates(environment)
     sources = _sources(discovery, variable("RINGCAST_DISCOVERY", environment))
@@ -128,6 +130,7 @@ def options(
         bootstrap == "auto",
         split_brain,
         describe_user(cluster, sources, environment),
+        os.path.abspath(data_dir) if data_dir else None,
     )
     if not found.is_local and not found.trust.is_encrypted:
         raise ConfigError(

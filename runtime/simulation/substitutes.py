@@ -40,15 +40,19 @@ from ..config import PROFILES
 from ..logs.setup import set_up_logs
 from ..shared import catalog
 from ..stores import sqlite
+from ..tasks import engine
+from ..tasks.hardware import Hardware, hardware
+from ..tasks.pool import WorkerPool
 from .disk import VirtualFolder
 from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread
+from .workers import CORES, MEMORY, VirtualPool
 
 if TYPE_CHECKING:
     from .machine import Clock, Process
     from .world import World
 
 PATCHED_PREFIX = "ringcast."
-LAZY_MODULES = (archive, authority, membership, sqlite)
+LAZY_MODULES = (archive, authority, engine, membership, sqlite)
 """Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
 UNPATCHED_PREFIXES = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
@@ -173,6 +177,8 @@ class Substitutes:
             Share: partial(ContestedShare, world),
             LoopThread: partial(VirtualLoopThread, world),
             TickThread: partial(VirtualTickThread, world),
+            WorkerPool: partial(VirtualPool, world),
+            hardware: lambda: Hardware(process().machine.name, CORES, MEMORY),
             structlog.get_logger: get_logger,
             logger.get_logger: get_logger,
             set_up_logs: lambda: None,
