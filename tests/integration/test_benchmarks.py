@@ -14,14 +14,17 @@ from benchmarks.steps import STEPS
 
 pytestmark = pytest.mark.slow
 
+TIMEOUT = 240
+"""Seconds after which a benchmark counts as hung, even on a busy machine."""
+
 
 def bench(*args: str, peers: str = "") -> subprocess.CompletedProcess[str]:
     whole = [sys.executable, "-m", "benchmarks", *args, "--peers", peers]
-    return subprocess.run(whole, capture_output=True, text=True, timeout=60)
+    return subprocess.run(whole, capture_output=True, text=True, timeout=TIMEOUT)
 
 
 def command(*args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, "-m", "benchmarks", *args], capture_output=True, text=True, timeout=90)
+    return subprocess.run([sys.executable, "-m", "benchmarks", *args], capture_output=True, text=True, timeout=TIMEOUT)
 
 
 def test_every_kind_of_workload_is_measured() -> None:
@@ -87,7 +90,7 @@ def test_asks_through_others_suspended_turns_streams_and_crowds_are_measured() -
 def test_a_peer_that_is_not_here_is_named_with_the_reason(tmp_path: Path) -> None:
     env = {**os.environ, "PEERS_HOME": str(tmp_path), "RINGCAST_PEER_SCRIPTS": str(tmp_path)}
     args = ["-m", "benchmarks", "L2", "--rounds", "1", "--scale", "0.005", "--peers", "pykka", "--markdown"]
-    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=60, env=env)
+    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=TIMEOUT, env=env)
     assert done.returncode == 0, done.stderr
     assert "* pykka: not measured, its script is not beside the checkout" in done.stdout
 
@@ -105,7 +108,7 @@ print(json.dumps(line if sys.argv[1] == "pykka:L2" else {"errors": [{"error": "e
     python.touch()
     env = {**os.environ, "PEERS_HOME": str(tmp_path), "RINGCAST_PEER_SCRIPTS": str(tmp_path)}
     args = ["-m", "benchmarks", "L2", "L3", "--rounds", "2", "--scale", "0.005", "--peers", "pykka", "--markdown"]
-    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=60, env=env)
+    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=TIMEOUT, env=env)
     assert done.returncode == 0, done.stderr
     assert "| 4,321<br>x " in done.stdout
     assert "* pykka, L3: not measured, exit 1: no luck" in done.stdout

@@ -37,6 +37,7 @@ def in_virtual_time(*places: str, **config: Any) -> Callable[[AsyncTest], Callab
 
         first, *others = inspect.signature(test).parameters.values()
         cast(Any, run).__signature__ = inspect.Signature([first.replace(name="where"), *others])
-        return pytest.mark.parametrize("where", places or (LOCAL, REMOTE))(simulated(run))
+        in_each_place = pytest.mark.parametrize("where", places or (LOCAL, REMOTE))
+        return cast("Callable[..., None]", in_each_place(simulated(run)))
 
     return decorate
