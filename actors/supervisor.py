@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Any, TypeVar, Unpack, cast
 
 from ringcast.values import dataclass
@@ -18,6 +19,9 @@ from .messages import handler
 from .placement import Placement, check_on
 from .props import Props
 from .supervision import PERMANENT, Restart
+
+NAMES_SHOWN = 20
+"""The most children that an error message lists."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +86,7 @@ class Supervisor(Actor, ABC):
 
     async def remove_child(self, name: str) -> bool:
         """Stop the named child permanently and wait until it has ended. Return whether it existed."""
-        found = self.context.children.get(name)
+        found = self.context.child(name)
         if found is None:
             return False
         await self.context.stop(found)
@@ -95,10 +99,13 @@ class Supervisor(Actor, ABC):
         Raises:
             LookupError: If no child has that name.
         """
-        children = self.context.children
-        if name not in children:
-            raise LookupError(f"{type(self).__name__} has no child {name!r}; it has {', '.join(children) or 'none'}")
-        return children[name]
+        found = self.context.child(name)
+        if found is None:
+            children = self.context._activation.children
+            names = ", ".join(islice(children, NAMES_SHOWN)) or "none"
+            more = f" and {len(children) - NAMES_SHOWN} more" if len(children) > NAMES_SHOWN else ""
+            raise LookupError(f"{type(self).__name__} has no child {name!r}; it has {names}{more}")
+        return found
 
 
 def specs_of(supervisor: Supervisor) -> list[ChildSpec]:

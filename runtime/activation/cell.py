@@ -30,13 +30,15 @@ from ...actors.ref import ActorRef
 from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
 from ..flow.in_flight import LIGHT, Account, Weighed
+from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
-from .envelope import Envelope
-from .handler_tasks import tasks_by_cell
+from .envelope import Envelope, key_of
+from .handler_tasks import SCAN_MAX, start_indexing, tasks_to_end
 from .mailbox import Mailbox, uncharge
 from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
 from .runner import DONE, RUNNING, Runner, Suspended, swap_task
+from .side_turns import SideTurns
 from .streams import serve_stream
 
 if TYPE_CHECKING:
@@ -112,7 +114,7 @@ class Cell(Mailbox):
         self.cancelling = 0
         self.charged: Envelope | None = None
         """The running turn's message, if it is large and still charged to its peer's account."""
-        self.side: dict[int, tuple[Envelope, asyncio.Task[None], float, bool]] | None = None
+        self.side: SideTurns | None = None
         self.timers: set[Timer] | None = None
         self.remembered: dict[tuple[str, str], Remembered] | None = None
         self.children: Children | None = None
@@ -293,12 +295,12 @@ class Cell(Mailbox):
             self.current = None
             self.uncharge_current()
         if self.retiring is not None:
-            if self._blocking_tasks():
+            if self._has_readers():
                 return  # the last side turn restarts the drain
             self.task = asyncio.current_task()
             await self.host.retire(self)
             return
-        goes_on = self.spawn_state is not None and self.actor is None and self.kind.cells.get(self.key) is self
+        goes_on = self.spawn_state is not None and self.actor is None and self.is_registered
         if self.queue or goes_on:  # a failure left work behind, or this runner's context is dirty
             self.start()
             return
@@ -420,7 +422,7 @@ class Cell(Mailbox):
                 slice_end = now + runners.share()
                 shed(self, now, now - left_off)
                 continue
-            if self.side and not mailbox[0][0].options.read_only and self._blocking_tasks():
+            if self.side and not mailbox[0][0].options.read_only and self._has_readers():
                 self.current = None
                 if not await self._readers_done() or self.fault is not None:
                     return
@@ -573,12 +575,14 @@ class Cell(Mailbox):
     def start_side_turn(self, envelope: Envelope) -> None:
         """Run a side turn in its own task. It blocks exclusive turns unless it is a stream."""
         if self.side is None:
-            self.side = {}
+            self.side = SideTurns()
+        elif len(self.side) == 10 * SCAN_MAX:
+            start_indexing(self.host.loop)
         self.number = turn = self.number + 1
         message = envelope[0]
         holds = not message.streams
         task = asyncio.Task(self._side_turn(envelope, turn), loop=self.host.loop, context=contextvars.Context())
-        self.side[turn] = (envelope, task, monotonic(), holds)
+        self.side.add(turn, (envelope, task, monotonic(), holds))
         if (charged := self.charged) is not None:  # None if the message is small or was never queued
             self.charged = None
             task.add_done_callback(lambda _: uncharge(charged))
@@ -596,36 +600,56 @@ class Cell(Mailbox):
             assert task is not None
             if not task.cancelling():
                 failed = self.raised(envelope, error)
-            elif sink is not None and self.retiring != FENCED:
-                sink.fail(number, self.host.lost(self, envelope, "was cancelled because its activation ended"))
+            else:
+                self._fail_cancelled(envelope)
         except BaseException as error:
             failed = self.raised(envelope, error)
         finally:
-            side = self.side
-            if side is not None:
-                side.pop(turn, None)
-                if not side:
-                    self.side = None
-            self.last_used = monotonic()
-            if self.task is None and not self._blocking_tasks() and (failed or self.queue or self.retiring):
-                self.start()
+            self._end_side_turn(turn, failed)
+
+    def _fail_cancelled(self, envelope: Envelope) -> None:
+        if (sink := envelope[3]) is not None and self.retiring != FENCED:
+            sink.fail(envelope[4], self.host.lost(self, envelope, "was cancelled because its activation ended"))
+
+    def _end_side_turn(self, turn: int, has_failed: bool) -> None:
+        side = self.side
+        assert side is not None, "a side turn is recorded until it ends"
+        side.remove(turn)
+        if not side:
+            self.side = None
+        self.last_used = monotonic()
+        if self.task is None and not side.blocking and (has_failed or self.queue or self.retiring):
+            self.start()
+
+    def cancel_side_turn(self, turn: int) -> None:
+        """Cancel a side turn, unless it has ended."""
+
+        def clean_up(_: object) -> None:
+            if self.side and turn in self.side:  # a task that is cancelled before its first step runs no `finally`
+                self._fail_cancelled(self.side[turn][0])
+                self._end_side_turn(turn, has_failed=False)
+
+        if self.side and turn in self.side:
+            task = self.side[turn][1]
+            task.cancel()
+            task.add_done_callback(clean_up)
 
     async def _readers_done(self) -> bool:
         """Wait for the blocking side turns; return False if the cell began to retire meanwhile."""
-        while tasks := self._blocking_tasks():
-            await asyncio.wait(tasks)
+        while self.side and self.side.blocking:
+            await self.side.unblocked()
         return self.retiring is None
 
-    def _blocking_tasks(self) -> list[asyncio.Task[None]]:
-        """Return the tasks of the side turns that block exclusive turns: all but streams."""
-        return [task for _, task, _, holds in (self.side or {}).values() if holds]
+    def _has_readers(self) -> bool:
+        """Return whether side turns are running that block exclusive turns: any but streams."""
+        return self.side is not None and self.side.blocking > 0
 
     def holds(self, envelope: Envelope) -> bool:
         """Return whether a message is still queued or running here."""
         return (
             self.current is envelope
-            or any(waiting is envelope for waiting in self.queue or ())
-            or any(running is envelope for running, _, _, _ in (self.side or {}).values())
+            or (self.side is not None and self.side.holds(envelope))
+            or (self.queue is not None and self.host.queues.find(self.queue, key_of(envelope)) is not None)
         )
 
     # ---- stopping ----------------------------------------------------------------------------
@@ -639,7 +663,7 @@ class Cell(Mailbox):
             return
         self.retiring = reason
         self._wake()
-        if self.task is None and not (self.side if reason in _GRACEFUL_REASONS else self._blocking_tasks()):
+        if self.task is None and not (self.side if reason in _GRACEFUL_REASONS else self._has_readers()):
             self.start()
 
     def fail(self, error: BaseException) -> None:
@@ -647,7 +671,7 @@ class Cell(Mailbox):
         if self.retiring is None and self.fault is None:
             self.fault = error
             self.retiring = "failed"  # so that no further turn begins
-            if self.task is None and not self._blocking_tasks():
+            if self.task is None and not self._has_readers():
                 self.start()
 
     @property
@@ -674,17 +698,32 @@ class Cell(Mailbox):
         """Cancel the running turns, including side turns."""
         if self.task is not None:
             self.task.cancel()
-        for _, task, _, _ in (self.side or {}).values():
-            task.cancel()
+        for turn in self.side or ():
+            self.cancel_side_turn(turn)
 
     async def end_tasks(self) -> None:
         """Cancel and await the side turns and the tasks that this activation's handlers started."""
-        tasks: list[asyncio.Task[Any]] = [task for _, task, _, _ in (self.side or {}).values()]
-        tasks += tasks_by_cell(self.host).get(self, [])
-        for task in tasks:
+        tasks: list[asyncio.Task[Any]] = []
+
+        def cancel() -> Job:
+            for turn in list(self.side or ()):
+                if self.side and turn in self.side:
+                    tasks.append(self.side[turn][1])
+                    self.cancel_side_turn(turn)
+                yield TASK
+
+        if self.side:
+            await run_to_end(cancel())
+        for task in tasks_to_end(self):  # in one step: otherwise those that still run could start others
             task.cancel()
-        if tasks:
-            await asyncio.wait(tasks, timeout=5.0)
+            tasks.append(task)
+        if running := [task for task in tasks if not task.done()]:
+            await asyncio.wait(running, timeout=5.0)
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the host still has this cell."""
+        return self.kind.cells.get(self.key) is self
 
     @property
     def is_idle(self) -> bool:

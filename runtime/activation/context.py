@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
-from ...actors.ref import ActorRef, child_name, is_ref, spawned_path
+from ...actors.ref import ActorRef, is_ref, spawned_path
 from ...actors.reminders import At, Every
 from ...actors.turn import SINK, current_turn
 from .envelope import ClientSink
@@ -54,10 +55,10 @@ class ActivationContext:
         return None if spawn_state is None else spawn_state.parent
 
     @property
-    def children(self) -> dict[str, Any]:
-        """The refs of the actors that this one supervises, by name."""
-        me = self._cell.me
-        return {child_name(me, child): child for child in cast("Iterable[ActorRef]", self._cell.children or ())}
+    def children(self) -> MappingProxyType[str, Any]:
+        """A view of the refs of the actors that this one supervises, by name."""
+        children = self._cell.children
+        return MappingProxyType({} if children is None else children.by_name)
 
     @property
     def log(self) -> Any:

@@ -92,3 +92,8 @@ chain
 trace
     The chain's name for logs; None where the call began outside of actors.
 """
+
+
+def key_of(envelope: Envelope) -> object:
+    """Return the key by which a message is found: ``(sink, number)`` for an ask, the envelope's identity for a tell."""
+    return id(envelope) if envelope[3] is None else (envelope[3], envelope[4])

@@ -15,7 +15,7 @@ import hashlib
 import math
 import random
 import zlib
-from collections.abc import Callable, Container, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -30,16 +30,18 @@ from ...discovery.lease_gate import Gate
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
+from ..flow.slices import BUDGET, CHECK, TASK, UPDATE, Job, consume, run_slice, run_to_end
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
-from .handler_tasks import tasks_by_cell
+from .handler_tasks import stop_indexing, tasks_by_cell
 from .idempotency import Remembered, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
 from .mailbox import Mailbox
 from .outcomes import cancel_call, stopped
 from .ownership import FENCED, Ownership
+from .queue_search import QueueSearch
 from .runner import Runners
 from .streams import Outflow
 
@@ -48,6 +50,10 @@ if TYPE_CHECKING:
 
 DRAIN_POLL_INTERVAL = 0.02
 """Seconds between checks on actors that must empty their mailboxes before the node leaves."""
+DRAIN_FEW = 50
+"""Up to this many remaining cells are checked again after each one that ends."""
+DRAIN_CHECKS_PER_SECOND = 100_000
+"""Maximum cells checked per second while the node waits for them to end."""
 
 
 class Host:
@@ -87,6 +93,9 @@ class Host:
         """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
         self.kinds = kinds
         self.runners = Runners()
+        self.queues = QueueSearch()
+        self.on_failure: Callable[[BaseException], None] | None = None
+        """Stops the node after an internal error in work that runs in slices."""
         self.inline_until = 0.0
         self._window_open = False
         self.outflows: dict[tuple[Sink, int], Outflow] = {}
@@ -96,6 +105,7 @@ class Host:
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
+        self._retirements: dict[Cell, asyncio.Event] = {}
         self._idle_sweep = IdleSweep(self)
         self._background: dict[asyncio.Task[None], None] = {}
         self._is_drained = False
@@ -114,34 +124,46 @@ class Host:
         changed.set()
 
     def release_moved(self) -> None:
-        """Retire the keyed actors that the current view assigns to other nodes."""
-        tasks = tasks_by_cell(self)
-        slow: list[Cell] = []
-        for kind in list(self.kinds.by_name.values()):
-            if not kind.cells or self.ownership.stays(kind):
-                continue
-            for cell in list(kind.cells.values()):
-                if cell.spawn_state is None and cell.retiring is None and not self.ownership.belongs_here(cell):
-                    self.retire_now(cell, "moved", tasks)
-                    if cell.retiring is not None and kind.cells.get(cell.key) is cell:
-                        slow.append(cell)
-        me = self.kinds.members.get(self.node_id)
-        if slow and not (me is not None and me.leaving):  # on a leaving node `drain` enforces the timeout
-            self.loop.call_later(self.move_seconds, self._cancel_overdue, slow)
+        """Retire the keyed actors that the current view assigns to other nodes.
+
+        An actor keeps running until its slice comes. That is safe because it is still counted, so the next owner waits.
+        It is retired even if a later view returns it, because its partition must drain before it opens again.
+        """
+        kinds = [kind for kind in self.kinds.by_name.values() if kind.cells and not self.ownership.stays(kind)]
+        owners = {kind: self.kinds.owners(kind) for kind in kinds}
+        cells = [cell for cell in self.ownership.paused if cell.kind in owners]  # first, because calls wait in them
+        for kind in kinds:
+            cells += kind.cells.values()
+
+        def has_moved(cell: Cell) -> bool:
+            is_keyed = cell.spawn_state is None
+            return is_keyed and cell.retiring is None and not self.ownership.belongs_here(cell, owners[cell.kind])
+
+        def release() -> Job:
+            slow: list[Cell] = []
+            yield from self.retire_each(cells, "moved", has_moved, slow)
+            me = self.kinds.members.get(self.node_id)
+            if slow and not (me is not None and me.leaving):  # on a leaving node `drain` enforces the timeout
+                self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(slow))
+
+        self.run_in_slices(release())
 
     def release_spawned(self) -> None:
         """Move spawned actors to other nodes: this node's credential has ended, so it will soon be unreachable."""
-        tasks = tasks_by_cell(self)
-        for cell in list(self.cells()):
-            goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.is_going
-            if goes_on and not self.lifecycle.stops_with_its_parent(cell):
-                self.retire_now(cell, "leaving", tasks)
 
-    def _cancel_overdue(self, cells: list[Cell]) -> None:
+        def must_move(cell: Cell) -> bool:
+            goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.is_going
+            return goes_on and not self.lifecycle.stops_with_its_parent(cell)
+
+        self.run_in_slices(self.retire_each(self.cells(), "leaving", must_move))
+
+    def _cancel_overdue(self, cells: list[Cell]) -> Job:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
-        for cell in cells:
-            if cell.kind.cells.get(cell.key) is cell:
+        for cell in consume(cells):
+            if cell.is_registered:
                 cell.cancel_turns()
+                yield TASK
+            yield CHECK
 
     def patience_with(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
@@ -266,6 +288,23 @@ class Host:
         task.add_done_callback(self._background_over)
         return task
 
+    def run_in_slices(self, job: Job) -> None:
+        """Run a job's first slice now, and the others in the background."""
+        if not run_slice(job) and self.ended is None:
+            self.background(self._finish(job))
+
+    async def _finish(self, job: Job) -> None:
+        try:
+            await run_to_end(job)
+        except Exception as error:
+            if self.on_failure is None:
+                raise
+            self.on_failure(error)
+
+    def owns(self, task: asyncio.Task[Any]) -> bool:
+        """Return whether a task is one of this node's runners or background tasks."""
+        return task in self.runners.tasks or task in self._background
+
     def _background_over(self, task: asyncio.Task[None]) -> None:
         self._background.pop(task, None)
         if self.ended is None or task.cancelled():
@@ -293,9 +332,13 @@ class Host:
 
     def close_streams(self, sink: Sink) -> None:
         """End the streams of a reader whose link has ended."""
-        for (reader, number), outflow in list(self.outflows.items()):
-            if reader == sink:
-                cancel_call(outflow.cell, sink, number, expired=False)
+
+        def close(numbers: list[int]) -> Job:
+            for number in numbers:
+                self.stop_stream(sink, number)
+                yield TASK
+
+        self.run_in_slices(close([number for reader, number in self.outflows if reader == sink]))
 
     # ---- failure and shutdown --------------------------------------------------------------------
 
@@ -355,6 +398,28 @@ class Host:
             cell.retiring = None
             self.lifecycle.is_down(cell, "failed", f"{type(fault).__name__}: {fault}")
 
+    def retire_each(
+        self, cells: list[Cell], reason: str, is_due: Callable[[Cell], bool], slow: list[Cell] | None = None
+    ) -> Job:
+        """Retire the cells for which `is_due` holds, emptying the list. Add those that end only later to `slow`."""
+        tasks: Container[Cell] | None = None
+        cost = 0
+        for cell in consume(cells):
+            cost += CHECK
+            if cell.is_registered and is_due(cell):
+                if tasks is None:
+                    tasks = tasks_by_cell(self.loop)
+                cost += UPDATE * (1 + len(cell.queue or ()))
+                self.retire_now(cell, reason, tasks)
+                if cell.is_registered:
+                    cost += TASK
+                    if slow is not None:
+                        slow.append(cell)
+            if cost >= BUDGET:  # costs are yielded together, because `tasks` is stale after a yield
+                yield cost
+                tasks, cost = None, 0
+        yield cost
+
     def retire_now(self, cell: Cell, reason: str, tasks: Container[Cell]) -> None:
         """Retire an activation, synchronously if nothing is running and nothing must be awaited.
 
@@ -371,6 +436,7 @@ class Host:
             cell.retiring = reason
             cell.cancel_timers()
             self._remove(cell, reason)
+            cell.actor = None  # breaks the cycle through the actor's context, so no garbage collection is needed
         else:
             cell.retire(reason)
 
@@ -431,7 +497,7 @@ class Host:
                     self.redeliver(cell.kind, cell.key, envelope)
         self.lifecycle.removed(cell, reason)
         self.ownership.leave(cell)
-        self.note_retired()
+        self.note_retired(cell)
 
     def redeliver(self, kind: Kind, key: Any, envelope: Envelope) -> None:
         """Deliver a message of a removed cell to a new activation, here or on the new owner."""
@@ -470,9 +536,13 @@ class Host:
 
         Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages
         stay on this node until a view names their owner.
+
+        This is one step of the loop however many cells there are: a cell left for a later slice could still act.
+        Only the `on_stop` hooks of idle actors are started in slices.
         """
-        tasks = tasks_by_cell(self)
-        cells = list(self.cells())
+        tasks = tasks_by_cell(self.loop)
+        cells = self.cells()
+        hooks: list[Cell] = []
         for cell in cells:
             cell.children = None  # local children are fenced too; remote ones see that this node is lost
         for cell in cells:
@@ -492,74 +562,89 @@ class Host:
             if cell.task is not None or cell.side:
                 if not was_going:  # a retiring cell is about to end anyway
                     cell.cancel_turns()
-            elif cell in tasks or (cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop):
+            elif cell in tasks:
                 self.background(self.retire(cell))
+            elif cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop:
+                hooks.append(cell)
         self.ownership.fenced()
+        self.run_in_slices(self._stop_fenced(hooks))
+
+    def _stop_fenced(self, cells: list[Cell]) -> Job:
+        for cell in consume(cells):
+            self.background(self.retire(cell))
+            yield TASK
 
     async def drain(self, seconds: float) -> None:
         """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""
         end = monotonic() + seconds
         while True:
             self.lifecycle.refuse_spawns()
-            is_awaited = self._retire_all()
-            left = end - monotonic()
-            if left <= 0 or not any(True for _ in self.cells()):
+            self._retired.clear()
+            is_awaited = await self._retire_all()
+            left, count = end - monotonic(), self.count()
+            if left <= 0 or not count:
                 break
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(left, DRAIN_POLL_INTERVAL if is_awaited else 0.5)):
-                    await self.next_retired()
-            except TimeoutError:
-                continue
+                    await self._retired.wait()
+            if count > DRAIN_FEW:  # a pass after each retirement would take quadratic time
+                await asyncio.sleep(min(count / DRAIN_CHECKS_PER_SECOND, end - monotonic()))
         self._is_drained = True
-        for cell in list(self.cells()):
+        for cell in self.cells():
             if not cell.is_going and not self.lifecycle.stops_with_its_parent(cell):
                 cell.retire("leaving")
             cell.cancel_turns()
         for _ in range(50):
-            if not any(True for _ in self.cells()):
+            if not self.count():
                 break
             await asyncio.sleep(0.02)
 
-    def _retire_all(self) -> bool:
+    async def _retire_all(self) -> bool:
         """Retire activations because the node is leaving; return whether some must be checked again soon.
 
         If no other member can take over, an actor first handles its queued messages, including new local calls.
         """
-        going = [cell for cell in self.cells() if not cell.is_going]
-        if not going:
-            return False
-        has_successors, tasks, is_awaited = self.lifecycle.has_successors(), None, False
-        for cell in going:
-            if self.lifecycle.stops_with_its_parent(cell):
-                continue
-            if cell.queue and not has_successors:
+        is_awaited = False
+
+        def may_retire(cell: Cell) -> bool:
+            nonlocal is_awaited
+            if cell.is_going or self.lifecycle.stops_with_its_parent(cell):
+                return False
+            if cell.queue and not self.lifecycle.has_successors():
                 if cell.pause is None:
                     is_awaited = True
-                    continue
+                    return False
                 cell.refuse_rest(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
-            if tasks is None:
-                tasks = tasks_by_cell(self)
-            self.retire_now(cell, "leaving", tasks)
+            return True
+
+        await run_to_end(self.retire_each(self.cells(), "leaving", may_retire))
         return is_awaited
 
-    def note_retired(self) -> None:
-        """Wake the callers of `next_retired`: an activation has ended, though its cell may remain."""
+    def note_retired(self, cell: Cell) -> None:
+        """Wake the callers of `retired`: an activation has ended, though its cell may remain."""
         self._retired.set()
+        if (retired := self._retirements.pop(cell, None)) is not None:
+            retired.set()
 
-    async def next_retired(self) -> None:
-        """Wait until the next activation ends."""
-        self._retired.clear()
-        await self._retired.wait()
+    async def retired(self, cell: Cell) -> None:
+        """Wait until the activation in a registered cell ends, or the cell is removed."""
+        await self._retirements.setdefault(cell, asyncio.Event()).wait()
 
-    def cells(self) -> Iterable[Cell]:
-        """Yield every activation of this node."""
+    def cells(self) -> list[Cell]:
+        """Return a snapshot of this node's activations."""
+        cells: list[Cell] = []
         for kind in list(self.kinds.by_name.values()):
-            yield from list(kind.cells.values())
+            cells += kind.cells.values()
+        return cells
+
+    def count(self) -> int:
+        """Return the number of this node's activations."""
+        return sum(len(kind.cells) for kind in self.kinds.by_name.values())
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
         return {
-            "actors": sum(len(kind.cells) for kind in self.kinds.by_name.values()),
+            "actors": self.count(),
             "activations": self.activations,
             "restarts": self.restarts,
             "streams_open": len(self.outflows),
@@ -582,6 +667,7 @@ class Host:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        stop_indexing(self.loop)
 
     # ---- for cells ---------------------------------------------------------------------------------
 

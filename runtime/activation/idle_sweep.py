@@ -6,17 +6,19 @@ import asyncio
 import contextlib
 import contextvars
 import math
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from .handler_tasks import tasks_by_cell
+from ..flow.slices import CHECK, Job, run_to_end
 
 if TYPE_CHECKING:
+    from .cell import Cell
     from .host import Host
     from .kinds import Kind
 
-CHUNK = 5000
-"""The number of cells that a sweep checks before it yields to the loop."""
+CHECKS_PER_SECOND = 200_000
+"""Maximum cells checked per second. With very many actors, sweeps run less often."""
 SWEEPS_PER_TIMEOUT = 4
 """The number of sweeps within the shortest ``idle_after`` of the active classes."""
 MIN_INTERVAL, MAX_INTERVAL = 0.02, 30.0
@@ -43,27 +45,25 @@ class IdleSweep:
 
     async def _run(self) -> None:
         while True:
-            interval = MAX_INTERVAL
             self._rescheduled.clear()
-            self.shortest_timeout = math.inf  # this pass may miss an actor that is activated during it
-            for kind in list(self._host.kinds.by_name.values()):
-                idle_after = kind.actor.options.idle_after if kind.is_here else None
-                if idle_after is not None and kind.cells:
-                    interval = min(interval, idle_after / SWEEPS_PER_TIMEOUT)
-                    await self._sweep(kind, idle_after)
-            if not self._rescheduled.is_set():
-                self.shortest_timeout = SWEEPS_PER_TIMEOUT * interval
+            timeouts = {
+                kind: idle_after
+                for kind in self._host.kinds.by_name.values()
+                if kind.cells and (idle_after := kind.actor.options.idle_after) is not None
+            }
+            self.shortest_timeout = min([SWEEPS_PER_TIMEOUT * MAX_INTERVAL, *timeouts.values()])
+            await run_to_end(self._sweep(timeouts))
+            rest = max(MIN_INTERVAL, sum(len(kind.cells) for kind in timeouts) / CHECKS_PER_SECOND)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(interval, MIN_INTERVAL)):
+                async with asyncio.timeout(max(self.shortest_timeout / SWEEPS_PER_TIMEOUT, rest)):
                     await self._rescheduled.wait()
 
-    async def _sweep(self, kind: Kind, idle_after: float) -> None:
-        """Retire the idle keyed actors of one class."""
-        tasks = tasks_by_cell(self._host)
-        for count, cell in enumerate(list(kind.cells.values()), start=1):
-            has_expired = cell.last_used + idle_after < monotonic()
-            if has_expired and cell.is_idle and cell.spawn_state is None and cell.retiring is None:
-                self._host.retire_now(cell, "idle", tasks)
-            if count % CHUNK == 0:
-                await asyncio.sleep(0)
-                tasks = tasks_by_cell(self._host)
+    def _sweep(self, timeouts: dict[Kind, float]) -> Job:
+        for kind, idle_after in timeouts.items():
+            has_expired = partial(_is_idle_since, monotonic() - idle_after)
+            yield from self._host.retire_each(list(kind.cells.values()), "idle", has_expired)
+            yield CHECK
+
+
+def _is_idle_since(time: float, cell: Cell) -> bool:
+    return cell.last_used < time and cell.is_idle and cell.spawn_state is None and cell.retiring is None

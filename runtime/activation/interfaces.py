@@ -65,6 +65,9 @@ class SpawnState(Protocol):
 class Children(Protocol):
     """The actors that one actor supervises."""
 
+    by_name: dict[str, Any]
+    """The refs of the children, in start order."""
+
     def __iter__(self) -> Iterator[Any]:
         """Iterate over the refs of the children."""
         ...

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
-from ...actors.actor import Actor, ActorType, actor_type, imported_types
+from ...actors.actor import Actor, ActorType, actor_type, imported_type
 from ...actors.keys import plain_key
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, class_blob, class_from_blob
@@ -34,7 +34,7 @@ KINDS_MAX = 65_536
 """Maximum number of known classes, so that peers cannot fill a node's memory with names."""
 
 LOOK_AGAIN = 0.05
-"""Minimum seconds between searches for a missing class. Each search scans all imported actor classes."""
+"""Minimum seconds between searches for a missing class."""
 
 
 class Kind:
@@ -144,9 +144,8 @@ class Kinds:
             return kind
         if (cls := self.built_in_class(name)) is not None:
             return self.of(actor_type(cls))
-        for actor in imported_types():
-            if actor.name == name:
-                return self.of(actor)
+        if (actor := imported_type(name)) is not None:
+            return self.of(actor)
         if kind is None:
             if len(self.by_name) >= KINDS_MAX:
                 raise CodecError(f"peers have referred to more than {KINDS_MAX} classes; {name!r:.100} is one too many")
@@ -174,6 +173,8 @@ class Kinds:
         if kind is None:
             kind = self.by_name[actor.name] = Kind(actor.name, actor)
         elif kind.actor is not actor:  # known by name until now, or a reloaded module
+            if kind.is_here:
+                self._keyed.pop(kind.actor.cls, None)
             kind.replace(actor)
         return kind
 
@@ -240,9 +241,7 @@ class Kinds:
                 f"{cls.__qualname__} needs {', '.join(actor.required)} to be made, so it cannot be activated by its "
                 f"name; give the constructor defaults, or start it with spawn(props({cls.__qualname__}, …))"
             )
-        kind = self.of(actor)
-        self._keyed = {known: its for known, its in self._keyed.items() if its.actor.cls is known}
-        return kind
+        return self.of(actor)
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
         """Create a ref from a class name; an `UnknownRef` if the class is not imported."""

@@ -8,7 +8,7 @@ class's ``mailbox`` option plus one credit window per peer.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -18,7 +18,7 @@ from ringcast.errors import RingcastError
 from ...actors.messages import Message
 from ...actors.ref import display
 from ..flow.in_flight import GRANT_EVERY, Weighed
-from .envelope import Envelope
+from .envelope import Envelope, key_of
 
 if TYPE_CHECKING:
     from .host import Host
@@ -46,7 +46,8 @@ class Mailbox:
         self.queue: deque[Envelope] | None = None
         self.task: asyncio.Task[None] | None = None
         """The task that is draining the mailbox, if any."""
-        self.parked: deque[tuple[Envelope, asyncio.Future[None] | None]] | None = None
+        self.parked: OrderedDict[object, tuple[Envelope, asyncio.Future[None] | None]] | None = None
+        """The local messages that wait for room, by `key_of`."""
         self.deferred: deque[Granter] | None = None
         self.debts: dict[Granter, int] | None = None
 
@@ -137,10 +138,10 @@ class Mailbox:
             queue = self.queue = deque()
         elif self.parked or len(queue) >= self.kind.bound:
             if self.parked is None:
-                self.parked = deque()
+                self.parked = OrderedDict()
             if accepted is None and envelope[3] is None:
                 accepted = self.host.loop.create_future()
-            self.parked.append((envelope, accepted))
+            self.parked[key_of(envelope)] = envelope, accepted
             return accepted
         queue.append(envelope)
         if self.task is None:
@@ -164,7 +165,7 @@ class Mailbox:
             self.owe(self.deferred.popleft(), self.kind.any_message)
         parked = self.parked
         while parked and self.queue is not None and len(self.queue) < self.kind.bound:
-            envelope, accepted = parked.popleft()
+            envelope, accepted = parked.popitem(last=False)[1]
             if accepted is not None:
                 if accepted.done():
                     continue
@@ -192,7 +193,7 @@ class Mailbox:
             if self.deferred:
                 self.owe(self.deferred.popleft(), self.kind.any_message)
             self._refuse(envelope, make)
-        for envelope, accepted in parked or ():
+        for envelope, accepted in parked.values() if parked else ():
             if accepted is not None and not accepted.done():
                 accepted.set_exception(make(envelope))
             elif accepted is None:
@@ -212,7 +213,7 @@ class Mailbox:
         rest = list(queue or ())
         for envelope in rest:
             uncharge(envelope)
-        for envelope, accepted in parked or ():
+        for envelope, accepted in parked.values() if parked else ():
             if accepted is not None:
                 if accepted.done():
                     continue

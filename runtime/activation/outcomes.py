@@ -112,31 +112,25 @@ def cancel_call(cell: Cell, sink: Sink, number: int, expired: bool) -> bool:
     Returns:
         Whether the call was found in this activation.
     """
-    for place, envelope in enumerate(cell.queue or ()):
-        if envelope[3] == sink and envelope[4] == number:
-            assert cell.queue is not None
-            del cell.queue[place]
-            uncharge(envelope)
-            cell.room()
-            if expired:
-                expire(cell, envelope)
-            return True
-    for place, (envelope, _) in enumerate(cell.parked or ()):
-        if envelope[3] == sink and envelope[4] == number:
-            assert cell.parked is not None
-            del cell.parked[place]
-            if expired:
-                where = _where(cell, "waiting for room in the mailbox")
-                sink.fail(number, mailbox_full(cell.name, envelope[0].name, cell.host.node_id, where))
-            return True
+    if cell.parked and (parked := cell.parked.pop((sink, number), None)) is not None:
+        if expired:
+            where = _where(cell, "waiting for room in the mailbox")
+            sink.fail(number, mailbox_full(cell.name, parked[0][0].name, cell.host.node_id, where))
+        return True
+    if cell.queue and (envelope := cell.host.queues.take(cell.queue, (sink, number))) is not None:
+        uncharge(envelope)
+        cell.room()
+        if expired:
+            expire(cell, envelope)
+        return True
     current = cell.current
     if current is not None and current[3] == sink and current[4] == number:
         _cancel_running(cell, current, cell.turn, cell.task, cell.since, expired)
         return True
-    for turn, (envelope, task, since, _) in (cell.side or {}).items():
-        if envelope[3] == sink and envelope[4] == number:
-            _cancel_running(cell, envelope, turn, task, since, expired)
-            return True
+    if cell.side and (turn := cell.side.turn_of(sink, number)) is not None:
+        envelope, task, since, _ = cell.side[turn]
+        _cancel_running(cell, envelope, turn, task, since, expired)
+        return True
     return False
 
 
@@ -188,7 +182,9 @@ def _cancel_running(
     if task is not None and (message.options.cancellable or message.streams) and not cell.is_saving:
         if task is cell.task:
             cell.cancelling = turn
-        task.cancel()
+            task.cancel()
+        else:
+            cell.cancel_side_turn(turn)
 
 
 def _where(cell: Cell, what: str) -> str:

@@ -13,12 +13,13 @@ removed.
 
 *Bulk counting*: hashing a key to find its partition costs as much as the rest of a small activation. The only host of a
 class owns all its partitions, so it skips the hash: one count on every partition covers any number of activations. When
-a view adds another host, the existing activations are counted individually and the bulk count is released.
+a view adds another host, the existing activations are counted individually, in slices, and only then is the bulk count
+released.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +28,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS, Share
+from ..flow.slices import CHECK, TASK, Job, consume
 from .lease import LeaseWatch
 
 if TYPE_CHECKING:
@@ -70,6 +72,8 @@ class Ownership:
         self._left: list[tuple[Share, int]] = []
         self._ended: list[Share] = []
         """The shares whose bulk count is released once all output is written."""
+        self._recounts: dict[object, Share] = {}
+        """The shares whose bulk count is held until their activations are counted individually."""
         self.links_with_unsent_replies = 0
         """The number of links on which replies wait for a connection."""
 
@@ -166,10 +170,9 @@ class Ownership:
         owners = self._kinds.owners(kind)
         return kind.is_alone and owners[0] == self._node_id
 
-    def belongs_here(self, cell: Cell) -> bool:
-        """Return whether a keyed actor's partition is this node's under the present view."""
+    def belongs_here(self, cell: Cell, owners: tuple[str, ...]) -> bool:
+        """Return whether a keyed actor's partition is this node's, given the `Kinds.owners` of its class."""
         kind = cell.kind
-        owners = self._kinds.owners(kind)
         if kind.group is None or not owners:
             return bool(owners)
         partition = cell.partition if cell.partition >= 0 else partition_of(key_hash(kind.name, cell.key))
@@ -177,22 +180,29 @@ class Ownership:
 
     def view_changed(self) -> None:
         """End bulk counting for the classes that this node no longer hosts alone."""
+        recounts: list[Job] = []
         for kind in list(self._kinds.by_name.values()):
             if kind.is_bulk_counted and not self.stays(kind):
-                self._end_bulk_count(kind)
+                assert kind.share is not None, "a class that is counted in bulk has a share"
+                kind.is_bulk_counted = False
+                token = object()
+                self._recounts[token] = kind.share
+                recounts.append(self._recount(token, kind.share, list(kind.cells.values())))
+        self.host.run_in_slices(cost for recount in recounts for cost in recount)
 
-    def _end_bulk_count(self, kind: Kind) -> None:
-        """Count a class's activations individually. The bulk count stays until the output of ended ones is written."""
-        share = kind.share
-        assert share is not None, "a class that is counted in bulk has a share"
-        for cell in kind.cells.values():
+    def _recount(self, token: object, share: Share, cells: list[Cell]) -> Job:
+        """Count activations individually. The bulk count stays until the output of ended ones is written."""
+        for cell in consume(cells):
             if cell.partition == UNCOUNTED:
-                cell.partition = partition = _NUMBERS[partition_of(key_hash(kind.name, cell.key))]
+                cell.partition = partition = _NUMBERS[partition_of(key_hash(cell.kind.name, cell.key))]
                 share.running[partition] += 1
-        kind.is_bulk_counted = False
+            yield CHECK
+        if self._recounts.pop(token, None) is None:
+            return  # a fence has released the bulk count
         if not self._left and not self._ended:
             self._lease_watch.loop.call_soon(self._release_counts)
         self._ended.append(share)
+        yield TASK
 
     def fenced(self) -> None:
         """Release all remaining counts, after `Host.fence` has removed every activation."""
@@ -200,7 +210,8 @@ class Ownership:
         for share, partition in left:
             share.running[partition] -= 1
         ended, self._ended = self._ended, []
-        for share in ended:
+        recounts, self._recounts = self._recounts, {}
+        for share in (*ended, *recounts.values()):
             _count(share, -1)
         for kind in self._kinds.by_name.values():
             if kind.is_bulk_counted:
@@ -214,13 +225,18 @@ class Ownership:
     def wake(self) -> None:
         """Retry the paused cells, after partitions have opened or the lease has returned."""
         paused, self._paused = self._paused, {}
-        for cell in paused:
-            if (
-                cell.task is None
-                and (cell.queue or cell.spawn_state is not None)
-                and cell.kind.cells.get(cell.key) is cell
-            ):
+        self.host.run_in_slices(self._resume(paused))
+
+    def _resume(self, cells: Iterable[Cell]) -> Job:
+        for cell in cells:
+            if cell.task is None and (cell.queue or cell.spawn_state is not None) and cell.is_registered:
                 cell.start()
+            yield CHECK if cell.task is None else TASK
+
+    @property
+    def paused(self) -> Iterable[Cell]:
+        """The cells that wait for their partition or for the lease."""
+        return self._paused
 
     def go_on(self) -> None:
         """Resume the paused cells, because the lease is back."""

@@ -23,6 +23,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from itertools import islice
 
 from ...actors.supervision import TEMPORARY
 from ...discovery.member import Identity, View
@@ -167,7 +168,11 @@ class Leader:
         self._led |= {partition}
         effects: list[Effect] = []
         rows = self.replicas.partitions[partition].rows
-        for row in sorted(rows.values(), key=lambda row: (row.path.count("/"), row.version)):
+        runs, phases = self._runs, self._phases
+        unsettled = [
+            row for row in rows.values() if not was_led or row.host not in runs or row.ended or row.id in phases
+        ]
+        for row in sorted(unsettled, key=lambda row: (row.path.count("/"), row.version)):
             if row.id in rows:  # it may have been removed together with an ancestor
                 effects += self._reconcile(rows[row.id], was_led, now)
         for ask in self._queued.pop(partition, ()):
@@ -316,11 +321,11 @@ class Leader:
         self._phases.setdefault(row_id, Phase.NOTING)  # a pending placement or start keeps its phase
         return self._apply(self.replicas.write(replace(self._next(row, host=host), notes=notes)), now)
 
-    def give_up(self, token: int) -> None:
+    def give_up(self, token: int, row_id: RowId) -> None:
         """Drop a request whose caller has stopped waiting."""
         for waiting in (self._claims, self._waiters, self._releases, self._note_writes):
-            for row_id in [row_id for row_id, tokens in waiting.items() if token in tokens]:
-                del waiting[row_id][token]
+            if row_id in waiting:
+                waiting[row_id].pop(token, None)
 
     # ---- results of effects ----------------------------------------------------------------------
 
@@ -334,9 +339,13 @@ class Leader:
             self._again_at.pop(row_id, None)
             return self._write(self._next(row, host=host), now)
         self.why[row_id] = why
-        self._again_at[row_id] = now + PLACE_AGAIN
+        self._place_later(row_id, now)
         leaving: list[Effect] = [Answer(token, Gone(None)) for token in self._releases.pop(row_id, {})]
         return [*leaving, *(self._write(self._next(row, host=None), now) if self._claims.get(row_id) else [])]
+
+    def _place_later(self, row_id: RowId, now: float) -> None:
+        self._again_at.pop(row_id, None)  # keeps the dict in the order of its times
+        self._again_at[row_id] = now + PLACE_AGAIN
 
     def unplaceable(self, row_id: RowId, why: str, now: float) -> list[Effect]:
         """End a new actor that no node can run, and reply `Unplaced` to its spawners."""
@@ -361,7 +370,7 @@ class Leader:
             else:
                 self._phases[row_id] = Phase.PLACING
                 self.why[row_id] = why
-                self._again_at[row_id] = now + PLACE_AGAIN
+                self._place_later(row_id, now)
         return effects
 
     def unanswered(self, host: Identity) -> None:
@@ -474,10 +483,14 @@ class Leader:
         """Return the unsent writes, and one batch of starts for each host that has none in flight."""
         effects: list[Effect] = [effect for effect in self.replicas.flush() if isinstance(effect, Send)]
         for host in sorted(self._to_start.keys() - self._starting.keys()):
-            waiting = list(self._to_start.pop(host))
-            rows = self._still_to_start(waiting[:BATCH], host)
-            if len(waiting) > BATCH:
-                self._to_start[host] = dict.fromkeys(waiting[BATCH:])
+            waiting, rows = self._to_start[host], list[Row]()
+            while waiting and not rows:
+                batch = list(islice(waiting, BATCH))
+                for row_id in batch:
+                    del waiting[row_id]
+                rows = self._still_to_start(batch, host)
+            if not waiting:
+                del self._to_start[host]
             if rows:
                 self._starting[host] = frozenset(row.id for row in rows)
                 children = {row.id: found for row in rows if (found := self._named_children(row))}
@@ -494,14 +507,15 @@ class Leader:
     def tick(self, now: float) -> list[Effect]:
         """Resend unanswered messages and retry the placements that are due."""
         effects = self._apply(self.replicas.tick(now), now)
-        due = sorted(row_id for row_id, at in self._again_at.items() if at <= now)
-        self._again_at = {row_id: at for row_id, at in self._again_at.items() if at > now}
+        due = sorted(row_id for row_id, at in islice(self._again_at.items(), BATCH) if at <= now)
+        for row_id in due:
+            del self._again_at[row_id]
         rows = [self.replicas.row(row_id) for row_id in due if self._phases.get(row_id) is Phase.PLACING]
         return [*effects, *(Place(row, is_new=False) for row in rows if row is not None)]
 
     def next_deadline(self) -> float:
         """Return the latest time for the next call of `tick`."""
-        return min(self.replicas.next_deadline(), *self._again_at.values(), NEVER)
+        return min(self.replicas.next_deadline(), next(iter(self._again_at.values()), NEVER))
 
     # ---- diagnostics -----------------------------------------------------------------------------
 

@@ -400,12 +400,12 @@ class Registry:
         row = row_from_wire(requested)
         await self._classes.ensure(row.type_name, sender)
         token = next(self._tokens)
-        return await self._answered(token, self._leader.claim(token, row, monotonic(), is_held=is_held))
+        return await self._answered(token, row.id, self._leader.claim(token, row, monotonic(), is_held=is_held))
 
     async def _on_where(self, row_id: list[str], or_end: bool) -> list[Any] | None:
         token = next(self._tokens)
         found = self._leader.where(token, (row_id[0], row_id[1]), monotonic(), or_end=or_end)
-        return await self._answered(token, found)
+        return await self._answered(token, (row_id[0], row_id[1]), found)
 
     async def _on_awaits(self, row_id: list[str]) -> list[Any]:
         nodes, part = self._leader.awaited((row_id[0], row_id[1]))
@@ -414,20 +414,24 @@ class Registry:
     async def _on_ended(self, row_id: list[str], host: list[Any], reason: str) -> list[Any] | None:
         token = next(self._tokens)
         actor_id = row_id[0], row_id[1]
-        return await self._answered(token, self._leader.ended(token, actor_id, (host[0], host[1]), reason, monotonic()))
+        return await self._answered(
+            token, actor_id, self._leader.ended(token, actor_id, (host[0], host[1]), reason, monotonic())
+        )
 
     async def _on_released(self, row_id: list[str], host: list[Any]) -> list[Any] | None:
         token = next(self._tokens)
         actor_id = row_id[0], row_id[1]
-        return await self._answered(token, self._leader.released(token, actor_id, (host[0], host[1]), monotonic()))
+        return await self._answered(
+            token, actor_id, self._leader.released(token, actor_id, (host[0], host[1]), monotonic())
+        )
 
     async def _on_noted(self, row_id: list[str], host: list[Any], notes: list[Any] | None) -> list[Any] | None:
         token = next(self._tokens)
         actor_id, run = (row_id[0], row_id[1]), (host[0], host[1])
         noted = self._leader.noted(token, actor_id, run, notes_from_wire(notes), monotonic())
-        return await self._answered(token, noted)
+        return await self._answered(token, actor_id, noted)
 
-    async def _answered(self, token: int, effects: list[Effect]) -> list[Any] | None:
+    async def _answered(self, token: int, row_id: RowId, effects: list[Effect]) -> list[Any] | None:
         """Execute a request's effects and return its reply as plain values; None if the caller has to retry."""
         answer: asyncio.Future[Reply] = self._host.loop.create_future()
         self._answers[token] = answer
@@ -436,7 +440,7 @@ class Registry:
             async with asyncio.timeout(REQUEST_TIMEOUT):
                 reply = await answer
         except TimeoutError:
-            self._leader.give_up(token)
+            self._leader.give_up(token, row_id)
             return None
         finally:
             self._answers.pop(token, None)

@@ -367,8 +367,9 @@ class Replicas:
             case PutAck(_, rows):
                 return self._on_put_ack(rows, sender)
             case _:
-                for row in [self.row(row_id) for row_id, _ in message.rows]:
-                    if row is not None and row.ended is not None and (row.id, row.version) in message.rows:
+                for row_id, version in message.rows:
+                    row = self.row(row_id)
+                    if row is not None and row.ended is not None and row.version == version:
                         self.partitions[row.partition].drop(row.id)
                 return []
 

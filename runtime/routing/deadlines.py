@@ -17,6 +17,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Ma
 from ...actors.messages import Message
 from ..flow.refusals import mailbox_full
 from ..flow.remote_load import EARLY
+from ..flow.slices import CHECK, UPDATE, Job, consume, run_slice
 from ..links.calls import Call, Parcel
 
 NO_NODE = "nowhere"
@@ -71,13 +72,15 @@ class Deadlines:
         self._ask_timeout = ask_timeout
         self._asked: set[int] = set()
         self._tellers: dict[asyncio.Future[None], tuple[float, float, Route, Message]] = {}
-        self._sweeper: asyncio.TimerHandle | None = None
+        self._sweeper: asyncio.Handle | None = None
 
     def watch(self) -> None:
         """Schedule a sweep, unless one is scheduled."""
         if not self.are_watched:
             self.are_watched = True
-            self._sweeper = self.loop.call_later(max(SWEEP, len(self._calls) / SCANS_PER_SECOND), self._sweep)
+            self._sweeper = self.loop.call_later(
+                max(SWEEP, (len(self._calls) + len(self._tellers)) / SCANS_PER_SECOND), self._sweep
+            )
 
     async def accepted(self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float) -> None:
         """Wait until a tell is accepted.
@@ -102,7 +105,7 @@ class Deadlines:
         now = monotonic()
         self.are_watched = False
         if self._asked:
-            self._asked.intersection_update(self._calls)
+            self._asked = self._calls.keys() & self._asked
         soon = now + (1.0 - EARLY) * self._ask_timeout
         near = [call for call in self._calls.values() if call.deadline <= soon]
         late = [call for call in near if call.deadline <= now]
@@ -110,12 +113,25 @@ class Deadlines:
             unwatched = (call for call in near if call.route.ask_load is None)
             slow = [call for call in islice(unwatched, SLOW_CHECKS_MAX) if self._is_slow(call, now)]
             self._on_slow_calls(slow, late, now)
-        for call in late:
-            self._expire(call, now)
         if self._tellers:
             self._sweep_tellers(now)
-        if self._calls or self._tellers:
+        self._continue(self._expire_all(late))
+
+    def _continue(self, expiring: Job) -> None:
+        """Expire one slice of the late calls. The next sweep is scheduled after the last slice."""
+        self.are_watched = False
+        if not run_slice(expiring):
+            self.are_watched = True
+            self._sweeper = self.loop.call_soon(self._continue, expiring)
+        elif self._calls or self._tellers:
             self.watch()
+
+    def _expire_all(self, late: list[Call]) -> Job:
+        for call in consume(late):
+            if self._calls.get(call.number) is call and call.deadline <= (now := monotonic()):
+                self._expire(call, now)
+                yield 2 * UPDATE
+            yield CHECK
 
     def _sweep_tellers(self, now: float) -> None:
         new: set[Route] = set()

@@ -6,6 +6,7 @@ An entry is dropped when its node's incarnation leaves the view; the actor is th
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
 from ...discovery.member import Identity
@@ -27,8 +28,8 @@ class Locations:
         """Create an empty cache."""
         self._me = node_id
         self._kinds = kinds
-        self._places: dict[tuple[str, Any], Identity] = {}
-        self._over: dict[tuple[str, Any], None] = {}
+        self._places: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
+        self._over: OrderedDict[tuple[str, Any], None] = OrderedDict()
 
     def of(self, name: str, key: Any, hint: str) -> str | None:
         """Return the id of the member that probably runs an actor, or None if a lookup is needed."""
@@ -50,7 +51,7 @@ class Locations:
         """Record that a local actor without a registry row or a reusable name has stopped."""
         self._over[name, key] = None
         if len(self._over) > OVER_MAX:
-            del self._over[next(iter(self._over))]
+            self._over.popitem(last=False)
 
     def learn(self, name: str, key: Any, host: Identity) -> None:
         """Remember where an actor is."""
@@ -59,11 +60,12 @@ class Locations:
             return
         self._places[name, key] = host
         if len(self._places) > KNOWN_MAX:
-            del self._places[next(iter(self._places))]
+            self._places.popitem(last=False)
 
     def view_changed(self) -> set[tuple[str, Any]]:
         """Drop and return the actors whose node incarnation has left the view."""
-        gone = {actor for actor, host in self._places.items() if not self._is_member(host)}
+        runs = {member.identity for member in self._kinds.members.values()}
+        gone = {actor for actor, host in self._places.items() if host not in runs}
         for actor in gone:
             del self._places[actor]
         return gone

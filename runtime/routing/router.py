@@ -95,6 +95,7 @@ class Router:
         self.link_in_flight_bytes = link_in_flight_bytes
         self.sink = self.routes.sink = LocalSink(self, node_id)
         self.holding: dict[object, weakref.WeakSet[StreamReader]] = {}
+        """The open streams that occupy an actor, by the task or turn that reads them and the actor."""
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
         self.deadlines = Deadlines(
             node_id, self.calls, self._ask_where, self.routes.slow, self.routes.crowded, ask_timeout
@@ -476,7 +477,7 @@ class Router:
         call = self._ask(ref, self.aim(ref, message), message, args, kwargs, stream)
         assert isinstance(call, Call), "a stream is no turn that begins at once"
         if not message.options.read_only:
-            holder = self._holder()
+            holder = self._holder(), stream.held
             stream.holder = holder
             self.holding.setdefault(holder, weakref.WeakSet()).add(stream)
         return call.number
@@ -490,7 +491,7 @@ class Router:
             self._release(holder)
 
     def _release(self, holder: object) -> None:
-        """Forget a task or turn that has no open streams left."""
+        """Forget an entry of `holding` that has no open streams left."""
         if not self.holding.get(holder, True):
             del self.holding[holder]
 
@@ -502,8 +503,7 @@ class Router:
         if not self.holding or new_chain.get():
             return
         # The sets are weak, so a stream whose `async for` loop was just left is already gone.
-        held = self.holding.get(self._holder(), ())
-        if any(stream.held == (route.kind.name, route.key) for stream in held):
+        if self.holding.get((self._holder(), (route.kind.name, route.key))):
             raise CallCycle(
                 f"{route.name}.{message.name} was called while a stream of {route.name} is open here, which holds "
                 f"its turn: close the stream first, or mark the streaming handler @handler(read_only=True)",

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Collection
+from itertools import islice
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -22,6 +24,7 @@ from ...actors.ref import display, is_spawned
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
 from ..flow.remote_load import RemoteLoad
+from ..flow.slices import BUDGET, CHECK, Job, consume
 from ..links.calls import Call, Parcel
 from ..links.route import NOTHING, Route
 from ..transport import frames as wire
@@ -190,9 +193,8 @@ class Routes:
         """Invalidate all routes, and immediately resolve those with queued messages."""
         self.version += 1
         self.view_number = number
-        for route in list(self._routes.values()):
-            if route.waiting:
-                self._resolve_or_fail(route)
+        for route in [route for route in self._routes.values() if route.waiting]:
+            self._resolve_or_fail(route)
 
     def _resolve_or_fail(self, route: Route) -> None:
         try:
@@ -220,9 +222,11 @@ class Routes:
     def fenced(self) -> None:
         """Fail the queued messages that turns sent before this node was fenced."""
         for route in self._routes.values():
+            if not route.waiting:
+                continue
             nested = [parcel for parcel in route.waiting if parcel.is_nested]
+            route.waiting = deque(parcel for parcel in route.waiting if not parcel.is_nested)
             for parcel in nested:
-                route.waiting.remove(parcel)
                 self._refuse(parcel, self._lease_watch.suppressed(NOT_SENT))
 
     def _refuse(self, parcel: Parcel, error: BaseException) -> None:
@@ -250,12 +254,23 @@ class Routes:
 
     def _drop_idle(self) -> None:
         """Forget routes that are not in use."""
-        now = monotonic()
-        in_use = {call.route for call in self._calls.values()}
-        for route in list(self._routes.values()):
-            if now - route.used >= IDLE and route not in in_use:
-                self.forget(route)
+        self.host.run_in_slices(self._forget_idle(monotonic()))
         self._idle_timer = self.loop.call_later(IDLE, self._drop_idle) if self._routes else None
+
+    def _forget_idle(self, now: float) -> Job:
+        in_use: set[Route] = set()
+        seen: set[int] = set()
+        routes = consume(list(self._routes.values()))
+        while batch := list(islice(routes, BUDGET // CHECK)):
+            for number, call in reversed(self._calls.items()):  # newest first, back to those of the previous slice
+                if number in seen:
+                    break
+                seen.add(number)
+                in_use.add(call.route)
+            for route in batch:
+                if now - route.used >= IDLE and route not in in_use:
+                    self.forget(route)
+            yield CHECK * len(batch)
 
     # ---- sending -----------------------------------------------------------------------------
 

@@ -39,7 +39,7 @@ class StreamReader(AsyncIterator[Any]):
         self._ended = False
         self.held = (ref._type_name, ref._key)
         self.holder: object = None
-        """The task or turn that occupies the actor through this stream, if any."""
+        """The key in `Router.holding`, while this stream occupies its actor."""
 
     def __aiter__(self) -> StreamReader:
         """Return itself."""

@@ -83,7 +83,7 @@ class ChildSide:
             cell.retire("restarting")
             self._cancel_turns_later(cell)
         while cells.get(key) is cell and not (spawn_state.is_down and cell.retiring is None):
-            await self._host.next_retired()
+            await self._host.retired(cell)
         return cells.get(key) is cell or None
 
     async def _on_take_over(self, name: str, key: Any) -> str | None:
@@ -95,7 +95,7 @@ class ChildSide:
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
         while cell is not None and cells.get(key) is cell and cell.retiring == "restarting":
-            await self._host.next_retired()
+            await self._host.retired(cell)
         if cell is None or cells.get(key) is not cell or cell.is_going:
             return None
         self._lifecycle.supervisors.adopt(cell)
@@ -128,7 +128,7 @@ class ChildSide:
         if is_supervised:
             self._cancel_turns_later(cell)
         while kind.cells.get(key) is cell:
-            await self._host.next_retired()
+            await self._host.retired(cell)
         await self._lifecycle.spawner.reported(name, key)
         goes_on = (
             cell.spawn_state is not None and cell.spawn_state.outlives_its_node and cell.retiring in ("leaving", FENCED)

@@ -32,8 +32,10 @@ from __future__ import annotations
 import enum
 import random
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import takewhile
+from typing import Any
 
 from ...actors.supervision import PERMANENT, TEMPORARY, OneForAll, Restart, RestForOne, Strategy
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
@@ -56,6 +58,7 @@ class Child:
     """A supervisor's record of one child.
 
     Attributes:
+        key: The id by which events and directives refer to the child.
         restart: The restart policy.
         phase: The current state.
         is_declared: Whether the supervisor's ``children()`` lists the child.
@@ -65,8 +68,11 @@ class Child:
         intensity: The child's own restart window, used only by the root.
         is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
         is_named: Whether the child has a name. An unnamed child ends with the supervisor's activation.
+        rank: Increases along the start order.
+        is_to_stop: Whether a stop is planned, but `Stop` has not been returned yet.
     """
 
+    key: Hashable
     restart: Restart
     phase: Phase
     is_declared: bool = False
@@ -76,6 +82,8 @@ class Child:
     intensity: Intensity | None = None
     is_failing: bool = False
     is_named: bool = True
+    rank: int = 0
+    is_to_stop: bool = False
 
 
 class Children:
@@ -95,17 +103,26 @@ class Children:
         "_is_listening",
         "_is_ready",
         "_is_root",
-        "_is_unsorted",
+        "_name_of",
         "_pending",
+        "_ranks",
         "_rng",
+        "_shared_names",
         "_starts",
         "_stopping",
         "_stops",
         "_strategy",
+        "by_name",
     )
 
     def __init__(
-        self, strategy: Strategy, rng: random.Random, *, is_root: bool = False, declares: bool = False
+        self,
+        strategy: Strategy,
+        rng: random.Random,
+        *,
+        is_root: bool = False,
+        declares: bool = False,
+        name_of: Callable[[Any], str] | None = None,
     ) -> None:
         """Start with no children.
 
@@ -114,7 +131,13 @@ class Children:
             rng: The source of backoff jitter.
             is_root: Whether this is the cluster's root, which counts per child and never fails.
             declares: Whether decisions wait for `declare` after each start of the supervisor.
+            name_of: Returns a child's name. Without it, `by_name` stays empty.
         """
+        self.by_name: dict[str, Any] = {}
+        """The children in start order. Of namesakes, which have different classes, it has the last."""
+        self._name_of = name_of
+        self._ranks = 0
+        self._shared_names: set[str] = set()
         self._strategy = strategy
         self._backoff = strategy.backoff
         self._rng = rng
@@ -122,8 +145,8 @@ class Children:
         self._declares = declares
         self._children: dict[Hashable, Child] = {}
         self._stopping: Hashable | None = None
-        self._stops: list[Hashable] = []  # in start order: the last one is next
-        self._starts: deque[Hashable] = deque()
+        self._stops: list[Child] = []  # in start order: the last one is next
+        self._starts: deque[Child] = deque()  # in start order; those that are not down are skipped
         self._awaited: Hashable | None = None  # the next start waits until this child is up, or down
         self._is_final = False
         self._is_ready = True
@@ -172,7 +195,8 @@ class Children:
         kept = self._children
         declared: dict[Hashable, Child] = {}
         for key, restart in children:
-            child = declared[key] = kept.get(key) or Child(restart, Phase.DOWN)
+            child = declared[key] = kept.get(key) or Child(key, restart, Phase.DOWN)
+            child.key = key  # an equal ref may name a newer location
             child.restart = restart
             child.is_declared = True
         others = {key: child for key, child in kept.items() if key not in declared}
@@ -180,10 +204,11 @@ class Children:
         early = {key: child for key, child in others.items() if not child.is_kept}
         added = {key: child for key, child in others.items() if child.is_kept and key not in dropped}
         self._children = {**early, **declared, **added}
-        self._starts.extend(key for key, child in self._children.items() if child.phase is Phase.DOWN)
+        self._index_all()
+        self._starts = deque(child for child in self._children.values() if child.phase is Phase.DOWN)
         self._is_ready = False
         directives: list[Directive] = [End(key) for key in reversed(dropped)]
-        for key in self:
+        for key in self if self._deferred else ():
             if key in self._deferred:
                 directives += self._decide(key, now, has_failed=self._deferred.pop(key))
         self._is_listening = False
@@ -193,7 +218,32 @@ class Children:
         """Add a child that is starting or up. Do nothing if the child is already known."""
         assert not self._is_closing, "a stopping supervisor accepts no children"
         if child not in self._children:
-            self._children[child] = Child(restart, Phase.UP if is_up else Phase.STARTING, is_named=is_named)
+            known = Child(child, restart, Phase.UP if is_up else Phase.STARTING, is_named=is_named)
+            self._children[child] = known
+            self._index(known)
+
+    def _index(self, child: Child) -> None:
+        child.rank = self._ranks = self._ranks + 1
+        if self._name_of is not None:
+            name = self._name_of(child.key)
+            if name in self.by_name:
+                self._shared_names.add(name)
+            self.by_name[name] = child.key
+
+    def _index_all(self) -> None:
+        self.by_name.clear()
+        self._shared_names.clear()
+        for child in self._children.values():
+            self._index(child)
+
+    def _remove(self, key: Hashable) -> None:
+        child = self._children.pop(key)
+        child.is_to_stop, child.phase = False, Phase.AWAY  # so that the planned stops and starts skip it
+        if self._name_of is not None:
+            name = self._name_of(key)
+            del self.by_name[name]
+            if name in self._shared_names:
+                self.by_name = {self._name_of(other): other for other in self._children}
 
     def is_started(self, child: Hashable) -> bool:
         """Return whether a child was last known to be up or starting."""
@@ -255,15 +305,14 @@ class Children:
 
     def gone(self, child: Hashable) -> list[Directive]:
         """Remove a child that has ended permanently, because it was stopped or its node was lost."""
-        if self._children.pop(child, None) is None:
+        if child not in self._children:
             return []
+        self._remove(child)
         self._deferred.pop(child, None)
         if self._stopping == child:
             self._stopping = None
         if self._awaited == child:
             self._awaited = None
-        if child in self._stops:
-            self._stops.remove(child)
         return self._advance()
 
     # ---- stopping and restarting the supervisor --------------------------------------------------
@@ -280,7 +329,9 @@ class Children:
         self._is_closing = True
         self._is_closed = self._is_listening = False
         self._is_final = self._is_final or is_final
-        self._stops = list(self._children)
+        self._stops = list(self._children.values())
+        for known in self._stops:
+            known.is_to_stop = True
         self._starts.clear()
         self._awaited = None
         return self._advance()
@@ -290,7 +341,6 @@ class Children:
         self._intensity = Intensity(self._strategy.max_restarts, self._strategy.within)
         self._is_closing = self._is_closed = self._is_final = False
         self._has_given_up = False
-        self._is_unsorted = False
         self._is_listening = self._declares
         self._deferred: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
@@ -315,10 +365,10 @@ class Children:
         child.phase = Phase.DOWN
         if self._awaited == key:
             self._awaited = None
-        if self._stopping == key or key in self._stops or self._is_closing or self._has_given_up:
+        if self._stopping == key or child.is_to_stop or self._is_closing or self._has_given_up:
             return []  # the child was due to stop anyway; the reply to its `Stop` triggers the next step
         if not (child.restart is PERMANENT or (has_failed and child.restart is not TEMPORARY)):
-            del self._children[key]
+            self._remove(key)
             return [End(key), *self._advance()]
         if was_stable:
             child.failures = 0
@@ -336,49 +386,53 @@ class Children:
         if self._is_root or not isinstance(self._strategy, (OneForAll, RestForOne)):
             child.phase = Phase.STARTING
             return [Start(key, delay, key, window.count, child.is_failing), *self._advance()]
-        self._plan_group_restart(key)
+        self._plan_group_restart(child)
         self._pending = (delay, key, window.count)
         return self._advance()
 
-    def _plan_group_restart(self, key: Hashable) -> None:
-        """Plan to stop the siblings that restart with a failed child, then to start all children that are down."""
-        order = list(self._children)
-        first = 0 if isinstance(self._strategy, OneForAll) else order.index(key)
-        still = (Phase.DOWN, Phase.AWAY)
-        to_stop = {other for other in order[first:] if self._children[other].phase not in still}
-        if self._awaited in to_stop:
+    def _plan_group_restart(self, failed: Child) -> None:
+        """Plan to stop the siblings that restart with a failed child, then to start them. Others keep their plans."""
+        if isinstance(self._strategy, OneForAll):
+            first, group = 0, list(self._children.values())
+        else:
+            first = failed.rank
+            group = list(takewhile(lambda child: child.rank >= first, reversed(self._children.values())))[::-1]
+        for plan in (self._stops, self._starts):
+            while plan and plan[-1].rank >= first:
+                plan.pop()
+        still, stopping = (Phase.DOWN, Phase.AWAY), self._children.get(self._stopping)
+        for child in group:
+            if child is not stopping and (child.is_to_stop or child.phase not in still):
+                child.is_to_stop = True
+                self._stops.append(child)
+        self._starts += group
+        if self._awaited is not None and self._children[self._awaited].is_to_stop:
             self._awaited = None
-        to_stop.update(self._stops)
-        to_stop.discard(self._stopping)
-        self._stops = [other for other in order if other in to_stop]
-        self._is_unsorted = True
 
     def _advance(self) -> list[Directive]:
         """Return the next planned step: stops first, then starts."""
         if self._is_listening or self._stopping is not None or (self._has_given_up and not self._is_closing):
             return []
         while self._stops:
-            key = self._stops.pop()
-            child = self._children[key]
+            child = self._stops.pop()
+            if not child.is_to_stop:
+                continue
+            child.is_to_stop = False
             is_final = self._is_final or child.restart is TEMPORARY
             if is_final or child.phase not in (Phase.DOWN, Phase.AWAY):
-                self._stopping = key
-                return [Stop(key, is_final)]
+                self._stopping = child.key
+                return [Stop(child.key, is_final)]
         if self._is_closing:
             was_closed, self._is_closed = self._is_closed, True
             return [] if was_closed else [Closed()]
-        if self._is_unsorted:
-            self._is_unsorted = False
-            self._starts = deque(key for key, child in self._children.items() if child.phase is Phase.DOWN)
         while self._starts and self._awaited is None:
-            key = self._starts.popleft()
-            found = self._children.get(key)
-            if found is not None and found.phase is Phase.DOWN:
-                found.phase = Phase.STARTING
-                self._awaited = key
+            child = self._starts.popleft()
+            if child.phase is Phase.DOWN:
+                child.phase = Phase.STARTING
+                self._awaited = child.key
                 delay, cause, restarts = self._pending
                 self._pending = (0.0, cause, restarts)
-                return [Start(key, delay, cause, restarts)]
+                return [Start(child.key, delay, cause, restarts)]
         if self._awaited is None and not self._is_ready:
             self._is_ready = True
             return [Ready()]

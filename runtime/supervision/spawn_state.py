@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
@@ -38,7 +40,7 @@ class SpawnState:
         row: The registry row; None for an unnamed, node-local actor.
         is_declaring: Whether the actor is a supervisor that is still creating its declared children.
         declared: The names of the children declared at the last start.
-        removed: The names of declared children that were stopped permanently. Later starts skip them.
+        removed: The sorted names of declared children that were stopped permanently. Later starts skip them.
         watching: The watched actors, with the last known node of each spawned one; see `WatcherSide`.
     """
 
@@ -58,7 +60,7 @@ class SpawnState:
     row: Row | None = None
     is_declaring: bool = False
     declared: frozenset[str] = frozenset()
-    removed: set[str] | None = None
+    removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
 
     @property
@@ -66,15 +68,26 @@ class SpawnState:
         """Whether the actor restarts elsewhere when its node leaves or is lost."""
         return self.row is not None and not self.row.is_local and self.restart is not TEMPORARY
 
+    def set_removed(self, name: str, *, is_removed: bool) -> None:
+        """Add a child's name to `removed`, or take it out."""
+        removed = self.removed
+        start, end = bisect_left(removed, name), bisect_right(removed, name)
+        if is_removed != (start < end):
+            self.removed = removed[:start] + ((name,) if is_removed else ()) + removed[end:]
+
+    def is_removed(self, name: str) -> bool:
+        """Return whether `removed` has a child's name."""
+        return bisect_left(self.removed, name) < bisect_right(self.removed, name)
+
     @property
     def notes(self) -> Notes:
         """The part of this state that moves with the actor to another node."""
-        watching = tuple((name, key, hint) for (name, key), hint in (self.watching or {}).items())
-        return Notes(tuple(sorted(self.removed or ())), watching[:WATCHING_MAX])
+        watching = islice((self.watching or {}).items(), WATCHING_MAX)
+        return Notes(self.removed, tuple((name, key, hint) for (name, key), hint in watching))
 
     @notes.setter
     def notes(self, notes: Notes) -> None:
-        self.removed = set(notes.removed) or None
+        self.removed = notes.removed
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
 
 

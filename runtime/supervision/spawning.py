@@ -29,6 +29,7 @@ from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
+from ..flow.slices import TASKS_PER_SLICE
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
@@ -161,8 +162,10 @@ class Spawner:
         if spawn_state is not None:
             spawn_state.declared, spawn_state.is_declaring = frozenset(spec.name for spec in specs), True
         try:
-            for spec in specs:
-                if spawn_state is None or spec.name not in (spawn_state.removed or ()):
+            for count, spec in enumerate(specs, start=1):
+                if count % TASKS_PER_SLICE == 0:  # renewing a local child never suspends
+                    await asyncio.sleep(0)
+                if spawn_state is None or not spawn_state.is_removed(spec.name):
                     declared.append((await self._declared(parent, spec, kept), spec.restart))
             await self._lifecycle.supervisors.take_over(parent, children)
             self._lifecycle.supervisors.execute(parent, children, children.declare(declared, monotonic()))
@@ -318,8 +321,8 @@ class Spawner:
                 actor=parent.name,
                 node=self._host.node_id,
             )
-        if parent.spawn_state is not None and (removed := require_spawn_state(parent).removed):
-            removed.discard(child_name(parent.me, ref))
+        if parent.spawn_state is not None and (spawn_state := require_spawn_state(parent)).removed:
+            spawn_state.set_removed(child_name(parent.me, ref), is_removed=False)
         children.add(ref, restart, is_up=is_up, is_named=is_named)
 
     def _ref(self, kind: Kind, key: Any, node: str) -> ActorRef:
@@ -384,7 +387,7 @@ class Spawner:
             or (held := require_spawn_state(cell).row) is None
             or (cell.is_going and held.claim != row.claim)
         ):
-            await self._host.next_retired()  # wait for the previous actor of this name to end
+            await self._host.retired(cell)  # wait for the previous actor of this name to end
         if cell is not None:
             require_spawn_state(cell).row = row
             return
@@ -503,7 +506,7 @@ class Spawner:
         return self._lifecycle.supervisors.adopt(cell)
 
     async def _on_load(self) -> int:
-        return sum(len(kind.cells) for kind in self._host.kinds.by_name.values())
+        return self._host.count()
 
 
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:

@@ -19,6 +19,7 @@ import contextlib
 import math
 import random
 from collections.abc import Callable, Iterable
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
@@ -28,6 +29,7 @@ from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import RESTARTABLE_REASONS
+from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, Job, consume
 from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
@@ -102,7 +104,7 @@ class SupervisorSide:
         spawn_state.event = event
         spawn_state.is_taken_over = False
         cell.not_before = math.inf
-        self._host.note_retired()
+        self._host.note_retired(cell)
         if event != "halted":
             spawn_state.why = why
             self._report(cell, event)
@@ -327,7 +329,8 @@ class SupervisorSide:
         return children
 
     def _new_children(self, parent: Cell, *, declares: bool) -> Children:
-        return Children(parent.kind.actor.options.supervision, self._rng, declares=declares)
+        strategy = parent.kind.actor.options.supervision
+        return Children(strategy, self._rng, declares=declares, name_of=partial(child_name, parent.me))
 
     async def adopt_children(self, parent: Cell, children: Children) -> None:
         """Resume supervising the undeclared children that an actor found at its start."""
@@ -337,7 +340,9 @@ class SupervisorSide:
 
     async def take_over(self, parent: Cell, children: Children) -> None:
         """Query the actual state of the children that a starting supervisor has inherited."""
-        await asyncio.gather(*(self._learn(parent, children, cast("ActorRef", child)) for child in children))
+        refs = cast("list[ActorRef]", list(children))
+        for start in range(0, len(refs), TASKS_PER_SLICE):
+            await asyncio.gather(*(self._learn(parent, children, ref) for ref in refs[start : start + TASKS_PER_SLICE]))
 
     async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
         while children.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
@@ -401,20 +406,24 @@ class SupervisorSide:
 
     def view_changed(self) -> None:
         """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        lost = self._registry.locations.view_changed()
-        for cell in self._host.cells():
-            for child in cell.children or ():
-                ref = cast("ActorRef", child)
-                if (ref._type_name, ref._key) in lost or not self._lifecycle.spawner.is_elsewhere(ref):
+        self._host.run_in_slices(self._review(self._host.cells(), self._registry.locations.view_changed()))
+
+    def _review(self, cells: list[Cell], lost: set[tuple[str, Any]]) -> Job:
+        locations = self._registry.locations
+        for cell in consume(cells):
+            children = cell.children
+            for ref in cast("Iterable[ActorRef]", children or ()):
+                name, key = ref._type_name, ref._key
+                # A lost child's ref may still name a member. Only a location learned since the view counts for it.
+                is_away = locations.of(name, key, "" if (name, key) in lost else ref._node or "") is None
+                if is_away and cell.children is children:
                     self.away(cell, ref)
-            spawn_state = spawn_state_of(cell)
-            if (
-                spawn_state is not None
-                and spawn_state.is_down
-                and spawn_state.parent is not None
-                and not spawn_state.is_orphan
-            ):
+                yield TASK if is_away else CHECK
+            state = spawn_state_of(cell)
+            if state and state.is_down and state.parent is not None and not state.is_orphan and cell.is_registered:
                 self._report(cell, "known")
+                yield TASK
+            yield CHECK
 
     def away(self, parent: Cell, child: ActorRef) -> None:
         """Mark a child as lost or waiting for a node. The registry either starts or ends it."""
@@ -436,4 +445,4 @@ def leave_out(parent: Cell, child: ActorRef) -> None:
     name = child_name(parent.me, child)
     spawn_state = spawn_state_of(parent)
     if spawn_state is not None and name in spawn_state.declared:
-        spawn_state.removed = (spawn_state.removed or set()) | {name}
+        spawn_state.set_removed(name, is_removed=True)

@@ -351,7 +351,7 @@ def test_who_gives_up_is_not_answered() -> None:
     world.homeless.add(A.id)
     world.claim(A)
     token = world.ask(A.id, "where", A.id)
-    world.members[world.leader(A.id)].give_up(token)
+    world.members[world.leader(A.id)].give_up(token, A.id)
     world.homeless.clear()
     world.settle()
     assert token not in world.answers

@@ -1,0 +1,100 @@
+"""Finds a message in a long mailbox queue without scanning it each time.
+
+The queue is a plain deque that the message path appends to and pops from, and no index is maintained there. A search
+builds one, and later searches bring it up to date from the two ends of the queue. It is dropped after `KEEP` seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left, insort
+from collections import OrderedDict, deque
+from itertools import islice, takewhile
+
+from .envelope import Envelope, key_of
+
+HEAD = 8
+"""The number of messages at the head that are compared directly. Calls mostly expire in order."""
+KEEP = 1.0
+"""Seconds for which an index is kept. It holds on to the messages that have left the queue since the last search."""
+
+
+class QueueIndex:
+    """The positions of the messages in one queue.
+
+    Messages get consecutive serial numbers. A position is the distance from the head's serial number, less the
+    messages that were taken out in between.
+    """
+
+    def __init__(self, queue: deque[Envelope]) -> None:
+        """Create an index that the first search fills."""
+        self._queue = queue
+        self._entries: OrderedDict[int, tuple[int, Envelope]] = OrderedDict()
+        """The serial number and the message, by the message's identity, in queue order."""
+        self._serials: dict[object, int] = {}
+        self._taken: list[int] = []
+        self._count = 0
+
+    def find(self, key: object) -> int | None:
+        """Return the position of the message with this `key_of`, if the queue has it. The queue must not be empty."""
+        self._update()
+        if len(self._entries) != len(self._queue):  # other code has removed messages from the middle
+            self._entries.clear()
+            self._serials.clear()
+            self._update()
+        serial = self._serials.get(key)
+        if serial is None:
+            return None
+        head = self._entries[id(self._queue[0])][0]
+        return serial - head - (bisect_left(self._taken, serial) - bisect_left(self._taken, head))
+
+    def taken(self, envelope: Envelope) -> None:
+        """Record that a message was taken out of the queue."""
+        if (entry := self._entries.pop(id(envelope), None)) is not None:
+            insort(self._taken, entry[0])
+            self._forget(*entry)
+
+    def _update(self) -> None:
+        entries, head = self._entries, id(self._queue[0])
+        while entries and next(iter(entries)) != head:
+            self._forget(*entries.popitem(last=False)[1])
+        new = list(takewhile(lambda envelope: id(envelope) not in entries, reversed(self._queue)))
+        for envelope in reversed(new):
+            self._serials[key_of(envelope)] = self._count = self._count + 1
+            entries[id(envelope)] = self._count, envelope
+
+    def _forget(self, serial: int, envelope: Envelope) -> None:
+        if self._serials.get(key := key_of(envelope)) == serial:
+            del self._serials[key]
+
+
+class QueueSearch:
+    """Searches the mailbox queues of one node."""
+
+    def __init__(self) -> None:
+        """Start with no indexes."""
+        self._indexes: dict[int, QueueIndex] = {}
+
+    def find(self, queue: deque[Envelope], key: object) -> int | None:
+        """Return the position of the message with this `key_of`, if the queue has it."""
+        for position, envelope in enumerate(islice(queue, HEAD)):
+            if key_of(envelope) == key:
+                return position
+        if len(queue) <= HEAD:
+            return None
+        index = self._indexes.get(id(queue))
+        if index is None:
+            index = self._indexes[id(queue)] = QueueIndex(queue)
+            asyncio.get_running_loop().call_later(KEEP, self._indexes.pop, id(queue))
+        return index.find(key)
+
+    def take(self, queue: deque[Envelope], key: object) -> Envelope | None:
+        """Remove and return the message with this `key_of`, if the queue has it."""
+        position = self.find(queue, key)
+        if position is None:
+            return None
+        envelope = queue[position]
+        del queue[position]
+        if (index := self._indexes.get(id(queue))) is not None:
+            index.taken(envelope)
+        return envelope

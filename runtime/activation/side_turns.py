@@ -1,0 +1,57 @@
+"""The side turns of one activation: its running `read_only` handlers, streams and reentrant calls."""
+
+from __future__ import annotations
+
+import asyncio
+
+from .envelope import Envelope, Sink, key_of
+
+SideTurn = tuple[Envelope, "asyncio.Task[None]", float, bool]
+"""(message, task, monotonic start time, whether it blocks exclusive turns)."""
+
+
+class SideTurns(dict[int, SideTurn]):
+    """The running side turns by turn number. Change it only with `add` and `remove`.
+
+    Attributes:
+        blocking: The number of turns that an exclusive turn must wait for: all but streams.
+    """
+
+    blocking = 0
+    _unblocked: asyncio.Future[None] | None = None
+    _by_call: dict[object, int] | None = None
+    """Turn numbers by `key_of`. Built by the first search, because most side turns are never looked for."""
+
+    def add(self, turn: int, side_turn: SideTurn) -> None:
+        """Record a turn that has started."""
+        self[turn] = side_turn
+        self.blocking += side_turn[3]
+        if self._by_call is not None:
+            self._by_call[key_of(side_turn[0])] = turn
+
+    def remove(self, turn: int) -> None:
+        """Forget a turn that has ended."""
+        envelope, _, _, blocks = self.pop(turn)
+        self.blocking -= blocks
+        if self._by_call is not None and self._by_call.get(key := key_of(envelope)) == turn:
+            del self._by_call[key]
+        if self._unblocked is not None and not self.blocking and not self._unblocked.done():
+            self._unblocked.set_result(None)
+
+    async def unblocked(self) -> None:
+        """Wait until the last blocking turn ends. Only the cell's drain task may wait."""
+        self._unblocked = asyncio.get_running_loop().create_future()
+        await self._unblocked
+
+    def turn_of(self, sink: Sink, number: int) -> int | None:
+        """Return the number of the turn that handles a call, if there is one."""
+        return self._index().get((sink, number))
+
+    def holds(self, envelope: Envelope) -> bool:
+        """Return whether a turn is handling this message."""
+        return key_of(envelope) in self._index()
+
+    def _index(self) -> dict[object, int]:
+        if self._by_call is None:
+            self._by_call = {key_of(side_turn[0]): turn for turn, side_turn in self.items()}
+        return self._by_call

@@ -1,0 +1,51 @@
+"""Cuts work on many items into slices, so that the event loop serves calls between them.
+
+A *job* is a generator that yields the estimated cost of each item after handling it. A slice ends when the costs reach
+`BUDGET`. Estimates are used instead of a clock because they include the work that an item leaves to later callbacks,
+and because simulations stay deterministic.
+
+A job must iterate over a snapshot, and check each item again when it gets to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator, Iterator
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+Job = Generator[int, None, None]
+
+BUDGET: Final = 1500
+"""The cost of one slice. One unit is roughly a microsecond."""
+CHECK: Final = 2
+"""The cost of inspecting an item."""
+UPDATE: Final = 8
+"""The cost of changing or removing an item."""
+TASK: Final = 50
+"""The cost of an item that starts or wakes a task."""
+TASKS_PER_SLICE: Final = BUDGET // TASK
+
+
+def run_slice(job: Job) -> bool:
+    """Run one slice of a job; return whether the job has finished."""
+    spent = 0
+    for cost in job:
+        spent += cost
+        if spent >= BUDGET:
+            return False
+    return True
+
+
+async def run_to_end(job: Job) -> None:
+    """Run a job, one slice per loop iteration."""
+    while not run_slice(job):  # noqa: ASYNC110
+        await asyncio.sleep(0)
+
+
+def consume(snapshot: list[T]) -> Iterator[T]:
+    """Yield a list's items in order while emptying it, so that they are not all freed in the job's last slice."""
+    snapshot.reverse()
+    while snapshot:
+        yield snapshot.pop()
