@@ -12,7 +12,7 @@ from __future__ import annotations
 import functools
 import inspect
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, ClassVar, TypedDict, Unpack
 
@@ -59,6 +59,8 @@ class ClassKeywords(TypedDict, total=False):
 
 
 _defined: weakref.WeakSet[type[Actor]] = weakref.WeakSet()
+_named: dict[str, weakref.WeakSet[type[Actor]]] = {}
+"""The classes that have a ``name=`` keyword, by that name."""
 _listeners: list[Callable[[], None]] = []
 
 
@@ -96,6 +98,8 @@ class Actor:
         cls.__class_options__ = _checked_options(cls, dict(keywords))
         _check_body(cls)
         _defined.add(cls)
+        if (name := cls.__class_options__.name) is not None:
+            _named.setdefault(name, weakref.WeakSet()).add(cls)
         for listener in tuple(_listeners):
             listener()
 
@@ -293,7 +297,18 @@ def forget_class(cls: type[Actor]) -> None:
 
 def imported_types() -> Iterator[ActorType]:
     """Yield the actor classes of this process that other processes can import too."""
-    for cls in sorted(_defined, key=lambda cls: (cls.__module__, cls.__qualname__)):
+    return _importable(_defined)
+
+
+def imported_type(name: str) -> ActorType | None:
+    """Return the first of `imported_types` that has this wire name, without looking at the others."""
+    candidates: list[Any] = [find_class(name), *_named.get(name, ())]
+    found = _importable(cls for cls in candidates if cls is not None and Actor in cls.__mro__ and cls in _defined)
+    return next((actor for actor in found if actor.name == name), None)
+
+
+def _importable(classes: Iterable[type[Actor]]) -> Iterator[ActorType]:
+    for cls in sorted(classes, key=lambda cls: (cls.__module__, cls.__qualname__)):
         if inspect.isabstract(cls) or travels_by_value(cls):
             continue
         # Skip classes that a module reload has replaced, or that are still being defined.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
 from .keys import ActorKey
@@ -47,7 +48,7 @@ class Activation(Protocol):
     @property
     def parent(self) -> Any: ...  # noqa: D102
     @property
-    def children(self) -> dict[str, Any]: ...  # noqa: D102
+    def children(self) -> MappingProxyType[str, Any]: ...  # noqa: D102
     @property
     def log(self) -> Any: ...  # noqa: D102
     @property
@@ -109,8 +110,12 @@ class Context(SharedAccess):
 
     @property
     def children(self) -> dict[str, Any]:
-        """The refs of the actors that this one supervises, by name, in start order."""
-        return self._activation.children
+        """The refs of the actors that this one supervises, by name, in start order. Each access makes a new dict."""
+        return self._activation.children.copy()
+
+    def child(self, name: str) -> Any:
+        """Return the ref of the named child, or None. Unlike `children`, this takes constant time."""
+        return self._activation.children.get(name)
 
     @property
     def epoch(self) -> int:

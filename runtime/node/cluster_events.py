@@ -60,6 +60,7 @@ class ClusterEvents:
             config_digest=digest_of(options.split_brain),
         )
         parts.groups.changed = self.membership.reshare
+        parts.host.on_failure = on_failure
         parts.store.on_opened = self._announce_store
         parts.ownership.emptied = self.membership.emptied
         parts.lease_watch.on_changed = self._lease_changed

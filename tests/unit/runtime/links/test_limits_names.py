@@ -10,7 +10,7 @@ import msgpack
 import pytest
 
 from ringcast import Actor, CodecError, ConfigError, Node, submit, using
-from ringcast.actors.actor import imported_types
+from ringcast.actors.actor import imported_type
 from ringcast.discovery.partitions.ring import KEY_BYTES_MAX, check_key
 from ringcast.runtime.activation import kinds as kinds_module
 from ringcast.runtime.activation.streams import WINDOW
@@ -90,12 +90,12 @@ async def test_a_class_that_is_not_here_is_not_looked_for_each_time(
 ) -> None:
     kinds, looks = here.node._host.kinds, 0
 
-    def counted() -> Any:
+    def counted(name: str) -> Any:
         nonlocal looks
         looks += 1
-        return imported_types()
+        return imported_type(name)
 
-    monkeypatch.setattr(kinds_module, "imported_types", counted)
+    monkeypatch.setattr(kinds_module, "imported_type", counted)
     begun = perf_counter()
     for _ in range(10_000):
         kinds.named("nowhere:Missing")
