@@ -34,6 +34,7 @@ async def lost(node: Node, events: list[Event]) -> None:
             events.append(event)
 
 
+@pytest.mark.alone  # no lease may lapse while the nodes are under full load
 async def test_rotation_of_five_nodes_under_load_fails_no_ask(shop: Shop) -> None:
     path = shop.folder / "secret"
     old = made(path)

@@ -16,6 +16,7 @@ from ringcast.security.secret import Secret, new_key
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.alone  # no lease may lapse while the nodes are under full load
 async def test_a_rotation_fails_no_call_and_evicts_nobody() -> None:
     done = await rotation()
     assert (done.failed, done.evicted) == (0, 0)
