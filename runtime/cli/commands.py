@@ -17,7 +17,8 @@ import click
 
 import ringcast
 
-from ..node.control import KEY_KINDS, MAX_LISTED
+from ..node.control import KEY_KINDS
+from ..reports.reports import MAX_LISTED
 from .doctor import doctor
 from .drain import dissolve, drain
 from .environment import normalise_environment

@@ -20,16 +20,15 @@ from ...security.channels import CONTROL
 from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from ..node.control import framed, opened
+from ..reports.reports import NoAnswerError as NoAnswerError
+from ..reports.reports import RefusedError
+from ..reports.shapes import MemberRow
 from ..transport.frames import HEAD
 from .announcements import discover_local
 
 MAX_ANSWER = 64 << 20
 
 Answer = dict[str, Any]
-
-
-class NoAnswerError(Exception):
-    """A node or the cluster gave no usable answer. The message gives the cause and the fix."""
 
 
 async def ask(
@@ -63,7 +62,7 @@ async def ask(
     except ValueError as error:
         raise NoAnswerError(f"sent a reply that is not valid for a ringcast node ({error})") from None
     if "error" in answer:
-        raise NoAnswerError(str(answer["error"]))
+        raise RefusedError(str(answer["error"]))
     return answer
 
 
@@ -99,6 +98,7 @@ class Inquiry:
         self._trust = trust
         self._node = node
         self._limit = limit
+        self._roster: list[MemberRow] = []
 
     async def ask(self, address: str, what: str, **details: object) -> Answer:
         """Send a request to one node; see the `ask` function."""
@@ -123,6 +123,23 @@ class Inquiry:
             for member in cast("list[Answer]", status["members"]):
                 members.setdefault(member["id"], member)
         return members
+
+    async def roster(self) -> list[MemberRow]:
+        """See `Cluster.roster`. Later calls ask the known members, so a watcher outlives the node it started from."""
+        statuses = await self._statuses(self._roster[:1]) or await self._statuses(self._roster[1:])
+        statuses = statuses or await self._entries()
+        members: dict[str, MemberRow] = {one["id"]: one for status in statuses for one in status["members"]}
+        answering = {status["id"] for status in statuses if status["ready"]} or {statuses[0]["id"]}
+        self._roster = sorted(members.values(), key=lambda member: member["id"] not in answering)
+        return self._roster
+
+    async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Answer:
+        """See `Cluster.request`."""
+        return await ask(self._trust, member["address"], self._limit, {"what": what, **details}, member["id"])
+
+    async def _statuses(self, members: list[MemberRow]) -> list[Answer]:
+        answers = await asyncio.gather(*(self.request(one, "status", {}) for one in members), return_exceptions=True)
+        return [answer for answer in answers if isinstance(answer, dict)]
 
     async def everywhere(self, what: str, **details: object) -> list[tuple[Answer, Answer | NoAnswerError]]:
         """Send a request to every member; return each member with its answer or error.

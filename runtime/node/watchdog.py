@@ -15,15 +15,29 @@ import asyncio
 import sys
 import threading
 import traceback
+from collections import deque
 from collections.abc import Callable
 from time import monotonic, process_time
+from typing import NamedTuple
 
 from ringcast.logger import get_logger
 
 from ...discovery.threads import TickThread
+from ..reports.frames import is_application, place_of
 
 BEAT = 0.25
 """Seconds between heartbeats, and between checks."""
+
+RECENT = 60.0
+"""Seconds that `Watchdog.longest_stall` looks back."""
+
+
+class Stall(NamedTuple):
+    """A blocked event loop: for how long, the application's innermost ``file:line``, and the end of the stack."""
+
+    seconds: float
+    at: str
+    stack: str
 
 
 class Watchdog:
@@ -32,6 +46,12 @@ class Watchdog:
     def __init__(self, node_id: str, limit: float, stuck_after: float, give_up: Callable[[], None]) -> None:
         """Warn when the loop is blocked for `limit` seconds, and call `give_up` once after `stuck_after` seconds."""
         self.lag_max = 0.0
+        self.has_given_up = False
+        self.on_beat: Callable[[], None] = lambda: None
+        """Called on the loop with each heartbeat."""
+        self._lags: deque[tuple[float, float]] = deque(maxlen=int(RECENT / BEAT))
+        """The time and the delay of the recent heartbeats."""
+        self._is_watching = False
         self._limit = limit
         self._stuck_after = stuck_after
         self._give_up = give_up
@@ -50,17 +70,41 @@ class Watchdog:
         self._watched = threading.get_ident()
         self._checked_at, self._cpu_time = monotonic(), process_time()
         self._on_beat()
+        self._is_watching = True
         self._thread.start()
 
     def stop(self) -> None:
         """Stop watching, without waiting for the thread to exit."""
+        self._is_watching = False
         self._thread.stop()
         self._handle.cancel()
 
+    def longest_stall(self) -> float:
+        """Return the seconds of the longest stall in the last minute, including one in progress. Thread-safe."""
+        now = monotonic()
+        return max([self._lag(now), *(lag for at, lag in self._lags.copy() if now - at <= RECENT)])
+
+    def stall(self) -> Stall | None:
+        """Describe the stall in progress, if the loop has missed a heartbeat. Call it from another thread."""
+        lag = self._lag(monotonic())
+        return self._describe(lag) if lag >= BEAT else None
+
+    def _describe(self, seconds: float) -> Stall:
+        frame = sys._current_frames().get(self._watched)
+        if frame is None:
+            return Stall(seconds, "unknown", "unknown")
+        own = next((outer for outer, _ in traceback.walk_stack(frame) if is_application(outer)), frame)
+        return Stall(seconds, place_of(own), "".join(traceback.format_stack(frame, limit=8)))
+
+    def _lag(self, now: float) -> float:
+        return max(self._late(now) - self._suspended_since_check(now), 0.0) if self._is_watching else 0.0
+
     def _on_beat(self) -> None:
         now = monotonic()
-        if self._beat:
-            self.lag_max = max(self.lag_max, self._late(now) - self._suspended_since_check(now))
+        lag = self._lag(now)
+        self.lag_max = max(self.lag_max, lag)
+        self._lags.append((now, lag))
+        self.on_beat()
         self._beat, self._suspended_at_beat = now, self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
 
@@ -87,16 +131,17 @@ class Watchdog:
         beat, late = self._beat, self._late(now)
         if late >= self._stuck_after:
             self._log.critical("the event loop stood still for too long: the node is given up", for_seconds=late)
+            self.has_given_up = True
             self._give_up()
             return False
         if late < self._limit or beat == self._reported_beat:
             return True
         self._reported_beat = beat
-        frame = sys._current_frames().get(self._watched)
-        where = "".join(traceback.format_stack(frame, limit=8)) if frame is not None else "unknown"
+        stall = self._describe(late)
         self._log.warning(
             "the event loop stands still: a handler blocks it; use await, or asyncio.to_thread",
             for_seconds=round(late, 1),
-            stack=where,
+            where=stall.at,
+            stack=stall.stack,
         )
         return True

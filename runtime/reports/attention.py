@@ -1,0 +1,107 @@
+"""The rules of "needs attention": what is wrong, what it means, and what to do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TypedDict
+
+from .rates import Load
+from .rows import is_near_limit
+from .shapes import ActorRow, MemberRow, Report
+from .wording import clipped, counted, duration, messages_wait
+
+SHOWN = 5
+LONG_QUEUE, LONG_WAIT = 50, 2.0
+LONG_STALL = 1.0
+RECENT = 60.0
+
+
+class Attention(TypedDict):
+    """One finding. `rule` names the rule for programs, `what` is the headline, and `detail` the advice."""
+
+    rule: str
+    grave: bool
+    what: str
+    detail: str
+    node: str | None
+    actor: str | None
+
+
+def finding(
+    rule: str, what: str, detail: str, node: str | None = None, actor: str | None = None, *, grave: bool = False
+) -> Attention:
+    """Return a finding."""
+    return {"rule": rule, "grave": grave, "what": what, "detail": detail, "node": node, "actor": actor}
+
+
+def ranked(findings: Sequence[Attention]) -> list[Attention]:
+    """Put the first finding of each rule before the second of any, so that one problem cannot hide the others."""
+    seen: dict[str, int] = {}
+    ranks: list[tuple[int, bool, int]] = []
+    for at, one in enumerate(findings):
+        seen[one["rule"]] = seen.get(one["rule"], 0) + 1
+        ranks.append((seen[one["rule"]], not one["grave"], at))
+    return sorted((findings[at] for _, _, at in sorted(ranks)[:SHOWN]), key=lambda one: not one["grave"])
+
+
+def silent(member: MemberRow, reason: str) -> Attention:
+    """Report a member that does not answer."""
+    detail = f"Calls to its actors wait until it answers or is removed. Check its process and log ({clipped(reason)})."
+    return finding("silent", f"{_node(member)} does not answer", detail, member["id"], grave=not member["leaving"])
+
+
+def gone(member: MemberRow) -> Attention:
+    """Report a member that has disappeared from the view."""
+    detail = "It left or was lost in the last minute, and the others take over its actors. If unplanned, check its log."
+    return finding("gone", f"{_node(member)} is gone", detail, member["id"])
+
+
+def disagreement() -> Attention:
+    """Report members in different views."""
+    detail = "This is normal for a moment when a node joins or leaves. If it lasts, run `ringcast doctor`."
+    return finding("disagree", "The nodes disagree about who is a member", detail, grave=True)
+
+
+def of_node(member: MemberRow, report: Report) -> Iterator[Attention]:
+    """Apply the rules about a node and its store."""
+    node, name = member["id"], _node(member)
+    if not report["ready"] and not member["leaving"]:
+        detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."
+        yield finding("not_ready", f"{name} is not ready", detail, node, grave=True)
+    if (error := report["store"]["failing"]) is not None:
+        detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
+        yield finding("store", f"The store fails on node {node}: {clipped(error)}", detail, node, grave=True)
+    if (stall := report["stall_seconds_max"]) >= LONG_STALL:
+        detail = "No actor ran there meanwhile. The node's log names the line; move it into asyncio.to_thread."
+        yield finding("stall", f"The event loop of node {node} stood still for {duration(stall)}", detail, node)
+    if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
+        last = letters[0]
+        detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
+        yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
+
+
+def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:
+    """Apply the rules about an actor. At most one finding results."""
+    name, waiting, turn_seconds = row["actor"], row["mailbox"], load.turn_seconds(row["class"])
+    if "failing" in row:
+        pause = row["failing"]["starts_in"]
+        detail = f"It has failed {counted(row['failures'], 'time')}"
+        detail += "" if pause is None else f", and starts again in {duration(pause)}"
+        detail += f"; {messages_wait(waiting)} for it. The log of node {node} has the traceback."
+        yield finding("failing", f"{name} keeps failing: {row['failing']['why']}", detail, node, name, grave=True)
+    elif "waits_for" in row:
+        yield finding("no_node", f"{name} has no node to run on", f"Its calls wait: {row['waits_for']}.", None, name)
+    elif waiting >= LONG_QUEUE or waiting * (turn_seconds or 0) > LONG_WAIT:
+        detail = "It handles one at a time"
+        if turn_seconds is not None:
+            detail += f", in {duration(turn_seconds)}: a new message waits about {duration(waiting * turn_seconds)}"
+        detail += ". Spread the work over more keys, or make the handler shorter."
+        yield finding("queue", f"{messages_wait(waiting)} for {name}", detail, node, name)
+    elif turn := next(filter(is_near_limit, row["running"]), None):
+        detail = f"The call times out after {duration(turn['limit'] or 0)}. `ringcast why` shows what it waits for."
+        what = f"{name} has been running {turn['method']} for {duration(turn['seconds'])}"
+        yield finding("slow_turn", what, detail, node, name)
+
+
+def _node(member: MemberRow) -> str:
+    return f"Node {member['id']} ({member['address']})"

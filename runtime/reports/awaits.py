@@ -1,0 +1,84 @@
+"""Finds where an actor's turns are suspended and which asks they wait for, by inspecting their tasks."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from time import monotonic
+from types import FrameType
+from typing import TYPE_CHECKING, Any
+
+from ..activation.handler_tasks import tasks_by_cell
+from ..links.calls import Call
+from ..routing.node_calls import SYSTEM
+from .frames import is_application, place_of
+from .shapes import Activity, Awaited
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+
+LISTED_MAX = 10
+VISITED_MAX = 1000
+
+
+def activities(cell: Cell) -> list[Activity]:
+    """Describe the running turns of an actor."""
+    now = monotonic()
+    turns: list[tuple[str, float, str | None]] = []
+    if cell.current is not None and cell.task is not None:
+        runner = cell.host.runners.tasks.get(cell.task)
+        line = _line(runner and runner.pump) or _line(cell.task.get_coro())  # an inline turn is inside the pump
+        turns.append((cell.current[0].name, cell.since, "the save of its state" if cell.is_saving else line))
+    for envelope, task, since, _ in list((cell.side or {}).values())[:LISTED_MAX]:
+        turns.append((envelope[0].name, since, _line(task.get_coro())))
+    return [{"method": method, "seconds": round(now - since, 3), "at": at} for method, since, at in turns]
+
+
+def awaited(cell: Cell) -> list[Awaited]:
+    """Return the asks that an actor's turns wait for, directly or in tasks that they started, oldest first."""
+    if cell.current is None and not cell.side:
+        return []
+    calls = _calls([cell.task, *(task for _, task, _, _ in (cell.side or {}).values())])
+    calls = calls or _calls(list(tasks_by_cell(cell.host.loop).get(cell, ())))  # a task group, or `asyncio.wait`
+    host = cell.host
+    found: list[Awaited] = []
+    for call in sorted(calls, key=lambda call: call.number)[:LISTED_MAX]:
+        node = host.node_id if call.link is None else call.link.peer
+        known = node if node in host.kinds.members else None
+        found.append({"actor": call.route.name, "method": call.message.name, "node": known})
+    return found
+
+
+def _calls(futures: list[Any]) -> set[Call]:
+    """Follow tasks and `asyncio.gather` to the pending asks behind them."""
+    calls: set[Call] = set()
+    for _ in range(VISITED_MAX):
+        if not futures:
+            break
+        future = futures.pop()
+        if isinstance(future, Call):
+            if not future.done() and future.route.kind.name != SYSTEM:
+                calls.add(future)
+        elif future is not None:
+            futures += [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
+    return calls
+
+
+def _line(coroutine: object) -> str | None:
+    """Return the innermost ``file:line`` in the handler's own file at which a chain of coroutines is suspended."""
+    frames = [frame for frame in _frames(coroutine) if is_application(frame)]
+    own = [frame for frame in frames if frame.f_code.co_filename == frames[0].f_code.co_filename]
+    return place_of(own[-1]) if own else None
+
+
+def _frames(link: object) -> Iterator[FrameType]:
+    while link is not None:
+        if type(link).__name__ in ("async_generator_asend", "coroutine_wrapper"):  # these expose no attributes
+            link = gc.get_referents(link)[0]
+        if (frame := _first(link, "cr_frame", "gi_frame", "ag_frame")) is not None:
+            yield frame
+        link = _first(link, "cr_await", "gi_yieldfrom", "ag_await")
+
+
+def _first(value: object, *names: str) -> Any:
+    return next((getattr(value, name) for name in names if hasattr(value, name)), None)

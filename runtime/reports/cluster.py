@@ -1,0 +1,46 @@
+"""`Cluster`: how an observer reaches the members. A node uses its links (`Reports`), a command the control channel."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol, TypeVar, cast
+
+from .reports import NoAnswerError, RefusedError
+from .shapes import MemberRow
+from .validation import validator
+
+T = TypeVar("T")
+
+_UNKNOWN_REQUEST = ("knows no verb", "the request is wrong: it asks for")
+"""How release 0.1 refuses these requests, on a link and on the control channel."""
+
+
+class Cluster(Protocol):
+    """Sends the requests that `reports` lists."""
+
+    async def roster(self) -> list[MemberRow]:
+        """Return the members, starting with one that is known to answer, or raise `NoAnswerError`."""
+        ...
+
+    async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Any:
+        """Return a member's answer within a time limit, or raise `NoAnswerError`."""
+        ...
+
+
+async def ask(cluster: Cluster, member: MemberRow, shape: type[T], what: str, **details: Any) -> T | NoAnswerError:
+    """Return a member's answer if it has the expected shape, and otherwise the error."""
+    try:
+        answer = await cluster.request(member, what, details)
+    except NoAnswerError as error:
+        is_old = any(text in str(error) for text in _UNKNOWN_REQUEST)
+        return RefusedError("its version of ringcast has no reports; upgrade it") if is_old else error
+    return cast("T", answer) if validator(cast("Any", shape))(answer) else RefusedError("its answer is malformed")
+
+
+async def ask_all(
+    cluster: Cluster, members: Sequence[MemberRow], shape: type[T], what: str, **details: Any
+) -> list[tuple[MemberRow, T | NoAnswerError]]:
+    """Ask several members concurrently; see `ask`."""
+    answers = await asyncio.gather(*(ask(cluster, member, shape, what, **details) for member in members))
+    return list(zip(members, answers, strict=True))

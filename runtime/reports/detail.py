@@ -1,0 +1,154 @@
+"""What one node knows about one actor: where it belongs, why, and what it is doing. Nothing is activated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from ...actors.placement import Labels, LeastLoaded, Near
+from ...actors.ref import display, is_spawned
+from ...discovery.partitions.ring import key_hash, partition_of
+from ...discovery.partitions.table import PARTITIONS
+from ..registry.host_choice import placement_from_wire
+from ..supervision.child_side import supervisor_of
+from ..supervision.spawn_state import require_spawn_state
+from . import rows
+from .awaits import LISTED_MAX, activities, awaited
+from .names import parse_actor
+from .shapes import ActorDetail
+from .wording import clipped, counted
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.kinds import Kind, Kinds
+    from .meter import Meter
+    from .reports import Reports
+
+CALLERS_READ = 1000
+"""How many queued messages are read to find an actor's callers."""
+FIRST_SAMPLES = 0.15
+"""Seconds to wait for a first measured turn, when messages wait and no duration is known."""
+
+
+def unknown(actor: str, why_there: str = "") -> ActorDetail:
+    """Return the description of an actor about which nothing is known yet."""
+    return {
+        "actor": actor,
+        "state": "unknown",
+        "node": None,
+        "address": None,
+        "placement": "nowhere",
+        "why_there": why_there,
+        "partition": None,
+        "since": None,
+        "doing": [],
+        "waits_for": [],
+        "mailbox": 0,
+        "wait_seconds": None,
+        "callers": {},
+        "supervisor": None,
+        "restarts": 0,
+        "failure": None,
+    }
+
+
+async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
+    """Describe the actor of this name. The state is ``unknown`` if another node has to be asked."""
+    wanted, (key, *_) = parse_actor(name)
+    kind, kinds, me = node.kind(wanted), node.host.kinds, node.host.node_id
+    if (cell := kind.cells.get(key)) is not None and cell.queue:
+        meter.keep_on()
+        if meter.mean_seconds(kind.name) is None:
+            await asyncio.sleep(FIRST_SAMPLES)
+    found = unknown(display(kind.name, key))
+    cell = kind.cells.get(key)
+    if not is_spawned(key):
+        _place_keyed(found, kinds, kind, key)
+        if cell is None and found["node"] == me:
+            found["state"] = found["placement"] = "inactive"
+        elif cell is not None and found["node"] != me:
+            found["why_there"] = "the ring gave its key to this node in an earlier view; it is being handed over"
+    elif cell is not None:
+        found["placement"], found["why_there"] = _place_spawned(cell)
+    else:
+        for row, why in node.lifecycle.registry.waiting():
+            if row.id == (kind.name, key[1]):
+                found["state"], found["why_there"] = "nowhere", why
+    if cell is not None:
+        _add_activation(found, cell, node, meter.mean_seconds(kind.name))
+    if (member := kinds.members.get(found["node"] or "")) is not None:
+        found["address"] = member.address
+    return found
+
+
+def _place_keyed(found: ActorDetail, kinds: Kinds, kind: Kind, key: Any) -> None:
+    placement = kind.actor.options.placement if kind.is_here else None
+    found["node"] = owner = kinds.owner_or_none(kind, key)
+    if owner is None:
+        missing = f"imports {kind.name}"
+        if isinstance(placement, Labels):
+            missing += f" and carries the labels {_labels(placement)}"
+        found["state"], found["why_there"] = "nowhere", f"no member hosts its class: start a node that {missing}"
+        if len(kinds.members) < kinds.groups.quorum:
+            found["why_there"] = f"no actor runs until the cluster has {kinds.groups.quorum} members: start more nodes"
+        return
+    found["partition"] = partition = partition_of(key_hash(kind.name, key))
+    ring = f"its key falls into partition {partition} of {PARTITIONS:,}, which the ring gives to this node"
+    if isinstance(placement, Labels):
+        found["placement"], found["why_there"] = (
+            "labels",
+            f"its class needs {_carried(placement, kinds, owner)}; {ring}",
+        )
+    else:
+        hosts = counted(len(kinds.hosts(kind)), "member hosts", "members host")
+        found["placement"], found["why_there"] = "ring", f"{ring} ({hosts} the class)"
+
+
+def _place_spawned(cell: Cell) -> tuple[str, str]:
+    row, host = require_spawn_state(cell).row, cell.host
+    if row is None or row.is_local:
+        return "spawned", "it was spawned on this node with a local placement, and ends with the node"
+    match placement_from_wire(host.codec.unpack(row.spec)[1]):
+        case Labels() as labels:
+            return "labels", f"it was spawned for {_carried(labels, host.kinds, host.node_id)}"
+        case Near() as near:
+            how = f"it was placed near {repr(near.ref)[5:-1]}"
+        case LeastLoaded():
+            how = "this node had the least load"
+        case _:
+            how = "the ring chose this node"
+    return "spawned", f"{how} when it was spawned or last moved; it stays until the node leaves"
+
+
+def _labels(placement: Labels) -> str:
+    return ", ".join(f"{name}={value}" for name, value in placement.wanted)
+
+
+def _carried(placement: Labels, kinds: Kinds, owner: str) -> str:
+    wanted = set(placement.wanted)
+    others = [one.id for one in kinds.members.values() if one.id != owner and wanted <= set(one.labels.items())]
+    who = f"this node and {clipped(', '.join(others))} carry" if others else "only this node carries"
+    return f"the labels {_labels(placement)}, which {who}"
+
+
+def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds: float | None) -> None:
+    found["node"], found["state"] = cell.host.node_id, rows.state(cell, node.lifecycle)
+    found["doing"], found["waits_for"] = activities(cell), awaited(cell)
+    found["mailbox"], found["callers"] = rows.waiting(cell), _callers(cell)
+    found["supervisor"], found["restarts"] = supervisor_of(cell), rows.restarts(cell)
+    found["failure"] = rows.failure(cell)["why"] if cell.failures else None
+    if cell.actor is not None:
+        found["since"] = node.started_at(cell.epoch)
+        found["wait_seconds"] = None if turn_seconds is None else turn_seconds * found["mailbox"]
+
+
+def _callers(cell: Cell) -> dict[str, int]:
+    envelopes = [*(envelope for envelope, _ in rows.turns(cell)), *islice(cell.queue or (), CALLERS_READ)]
+    callers = Counter(
+        display(*chain[-1][:2]) if chain else f"node {sink.peer}"
+        for _, _, _, sink, _, _, chain, _ in envelopes
+        if sink is not None
+    )
+    return {clipped(name): count for name, count in callers.most_common(LISTED_MAX)}

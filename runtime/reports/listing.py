@@ -1,0 +1,73 @@
+"""Filters, sorts and counts the actors of one node, for `ringcast actors`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from . import rows
+from .census import Largest
+from .names import is_named
+from .reports import MAX_LISTED
+from .shapes import ActorRow
+from .slices import Slices
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.kinds import Kinds
+    from ..supervision.lifecycle import Lifecycle
+
+STATES: Final = ("active", "starting", "restarting", "failing", "ending", "waiting")
+
+
+def _running_seconds(cell: Cell) -> float:
+    return monotonic() - min(since for _, since in rows.turns(cell)) if cell.current or cell.side else 0.0
+
+
+SORTS: Final[Mapping[str, tuple[Callable[[Cell], float], Callable[[Mapping[str, Any]], float]]]] = {
+    "waiting": (rows.waiting, lambda row: row["mailbox"]),
+    "running": (_running_seconds, lambda row: max((turn["seconds"] for turn in row["running"]), default=0.0)),
+    "restarts": (lambda cell: rows.restarts(cell) or cell.failures, lambda row: row["restarts"] or row["failures"]),
+}
+"""The score of a cell, and of its row, for each order. A keyed actor restarts once for each failure."""
+
+
+def matches(row: Mapping[str, Any], state: str | None, waiting: int) -> bool:
+    """Return whether a row has this state, if one is given, and at least `waiting` waiting messages."""
+    return state in (None, row["state"].partition(":")[0]) and row["mailbox"] >= waiting
+
+
+async def list_actors(kinds: Kinds, lifecycle: Lifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
+    """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
+    wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
+    least, limit = int(request.get("waiting", 0)), min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)
+    score = None if sort is None else SORTS[sort][0]
+    slices, best, first = Slices(), Largest["Cell"](limit), list["Cell"]()
+    counts: dict[str, int] = {}
+    for kind in list(kinds.by_name.values()):
+        if wanted is not None and not is_named(kind.name, wanted):
+            continue
+        async for batch in slices.over(kind.cells):
+            cells = [cell for cell in batch if cell.queue and rows.waiting(cell) >= least] if least else batch
+            if state is not None:
+                cells = [cell for cell in cells if rows.state(cell, lifecycle) == state]
+            counts[kind.name] = counts.get(kind.name, 0) + len(cells)
+            first += cells[: max(limit - len(first), 0)]
+            if score is not None:
+                for cell in cells:
+                    if cell.queue or cell.current or cell.side or cell.failures or cell.spawn_state:
+                        best.add(score(cell), cell)
+    listed: list[ActorRow] = []
+    for cell in list(dict.fromkeys(best.items() + first))[:limit]:
+        listed.append(rows.describe_cell(cell, lifecycle))
+        await slices.pause()
+    for entry in lifecycle.registry.waiting():
+        row = rows.describe_row(*entry)
+        if (wanted is None or is_named(row["class"], wanted)) and matches(row, state, least):
+            counts[row["class"]] = counts.get(row["class"], 0) + 1
+            if len(listed) < limit:
+                listed.append(row)
+        await slices.pause()
+    by_class = {"classes": {name: count for name, count in counts.items() if count}} if request.get("count") else {}
+    return {"total": sum(counts.values()), "actors": listed, **by_class}

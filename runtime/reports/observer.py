@@ -1,0 +1,78 @@
+"""`Observer`: asks all members for their reports, and remembers enough of earlier ones to compute rates."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from time import monotonic
+
+from .attention import RECENT
+from .cluster import Cluster, ask_all
+from .overview import Overview, build_overview
+from .rates import Load
+from .reports import NoAnswerError
+from .shapes import MemberRow, Report
+from .shared_result import SharedResult
+from .why import Why, explain
+
+RATE_SPAN = 3.0
+"""Rates cover at least this many seconds, once the observer has watched for that long."""
+HISTORY = 60
+
+
+class Observer:
+    """A view of a cluster: ``node._reports.observer`` inside a node, ``Observer(inquiry)`` in a command."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        """Start with no history."""
+        self._cluster = cluster
+        self._overview = SharedResult(self._build)
+        self._earlier: dict[tuple[str, int], deque[Report]] = {}
+        self._seen: dict[str, tuple[MemberRow, float]] = {}
+        self._totals: deque[dict[str, float]] = deque(maxlen=HISTORY)
+        self._looked = monotonic()
+
+    async def reports(self) -> list[tuple[MemberRow, Report | NoAnswerError]]:
+        """Return each member with its report, or the reason why there is none."""
+        return await ask_all(self._cluster, await self._cluster.roster(), Report, "report")
+
+    async def overview(self) -> Overview:
+        """Return the overview, which callers share and must not change. The first one has no rates yet.
+
+        Raises:
+            NoAnswerError: If no node provides the list of members.
+        """
+        return await self._overview()
+
+    async def why(self, name: str) -> Why:
+        """See `explain`."""
+        return await explain(self._cluster, name)
+
+    async def _build(self) -> Overview:
+        answers, now = await self.reports(), monotonic()
+        if now - self._looked > RECENT:  # the nodes have stopped measuring meanwhile
+            self._earlier.clear()
+            self._totals.clear()
+        self._looked, has_rates = now, bool(self._earlier)
+        runs = [(member["id"], member["started_ms"]) for member, _ in answers]
+        self._earlier = {run: self._earlier.get(run, deque(maxlen=8)) for run in runs}
+        loads = [
+            (member, answer if isinstance(answer, NoAnswerError) else _load(self._earlier[run], answer))
+            for run, (member, answer) in zip(runs, answers, strict=True)
+        ]
+        self._seen = {node: seen for node, seen in self._seen.items() if now - seen[1] < RECENT}
+        self._seen |= {member["id"]: (member, now) for member, _ in answers}
+        gone = [member for member, at in self._seen.values() if at != now and not member["leaving"]]
+        overview = build_overview(loads, time.time(), gone)
+        if has_rates:
+            self._totals.append(overview["totals"])
+            overview["rate"] = [totals["rate"] for totals in self._totals]
+            overview["waiting"] = [totals["waiting"] for totals in self._totals]
+        return overview
+
+
+def _load(earlier: deque[Report], report: Report) -> Load:
+    earlier.append(report)
+    while len(earlier) > 2 and report["clock"] - earlier[1]["clock"] >= RATE_SPAN:
+        earlier.popleft()
+    return Load(earlier[0], report)

@@ -1,0 +1,263 @@
+"""Builds the overview of a cluster from its members' reports: the document behind the dashboard and `ringcast top`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, TypedDict, TypeVar, cast
+
+from . import attention
+from .attention import Attention
+from .rates import ClassLoad, Load
+from .reports import NoAnswerError, RefusedError
+from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, ViewId, WarningRow
+from .tree import TreeRow, build_tree
+from .wording import clipped, counted
+
+Logged = TypeVar("Logged", WarningRow, DeadLetterRow)
+
+LIMITS = {"nodes": 100, "classes": 100, "queues": QUEUES_MAX, "actors": 200, "tree": 200}
+LIMITS |= {"warnings": 50, "dead_letters": 20, "attention": attention.SHOWN}
+"""The most entries in each list of an overview."""
+BYTES_MAX = 240_000
+"""The most bytes in those lists together, as JSON."""
+
+
+class NodeRow(TypedDict):
+    """One member. Its numbers are zero if it has not reported, and `reason` says why."""
+
+    id: str
+    address: str
+    labels: dict[str, str]
+    state: str
+    """``ready``, ``leaving``, ``not ready``, ``silent``, or ``no report`` for a node that refuses or is too old."""
+    reason: str | None
+    up_s: int
+    share: float
+    actors: int
+    waiting: int
+    rate: float
+    handlers: float
+    """The fraction of the loop's time in handlers."""
+    busy: float
+    """The fraction of the loop's time in any work."""
+    lag_ms: float
+    version: str | None
+
+
+class ClassRow(TypedDict):
+    """One actor class across the cluster."""
+
+    name: str
+    actors: int
+    turns: int
+    waiting: int
+    failures: int
+    rate: float
+    handler_ms: float | None
+    loop_seconds: float
+    busy: float
+    """How many event loops its handlers keep busy."""
+    loop_share: float
+    """Its fraction of the loop time of all handlers."""
+
+
+class QueueRow(TypedDict):
+    """An actor for which messages wait. `wait_s` estimates how long a new one will."""
+
+    actor: str
+    node: str
+    state: str
+    waiting: int
+    wait_s: float | None
+
+
+class Overview(TypedDict):
+    """A cluster at one moment."""
+
+    cluster: str
+    at: float
+    view: ViewId | None
+    agreed: bool
+    summary: str
+    attention: list[Attention]
+    totals: dict[str, float]
+    """``nodes``, ``actors``, ``waiting`` and ``rate``, including what the lists omit."""
+    rate: list[float]
+    waiting: list[float]
+    """The totals of the observer's recent overviews, oldest first."""
+    nodes: list[NodeRow]
+    classes: list[ClassRow]
+    queues: list[QueueRow]
+    actors: list[list[Any]]
+    """Notable and spawned actors: class, key, index in `nodes`, None, waiting, state, turns, supervisor, restarts."""
+    tree: list[TreeRow]
+    warnings: list[WarningRow]
+    dead_letters: list[DeadLetterRow]
+    dead_total: int
+    saves: int
+    omitted: dict[str, int]
+    """How many entries were left out of each list."""
+
+
+def build_overview(
+    answers: Sequence[tuple[MemberRow, Load | NoAnswerError]], now: float, gone: Iterable[MemberRow] = ()
+) -> Overview:
+    """Return the overview at the Unix time `now`. `gone` holds the members that have recently disappeared."""
+    loads = {member["id"]: answer for member, answer in answers if isinstance(answer, Load)}
+    reports = [load.report for load in loads.values()]
+    nodes = [_node(member, answer, now) for member, answer in answers]
+    nodes.sort(key=lambda node: (node["state"] == "ready", node["address"]))
+    notable = [(row, node, load) for node, load in loads.items() for row in load.report["actors"]]
+    notable.sort(key=lambda entry: -entry[0]["mailbox"])
+    agreed = all(report["view"] == reports[0]["view"] for report in reports)
+    findings = [] if agreed else [attention.disagreement()]
+    for member, answer in answers:
+        if isinstance(answer, Load):
+            findings += attention.of_node(member, answer.report)
+        elif not isinstance(answer, RefusedError):
+            findings.append(attention.silent(member, str(answer)))
+    findings += map(attention.gone, gone)
+    findings += (found for entry in notable for found in attention.of_actor(*entry))
+    rate, waiting = round(sum(node["rate"] for node in nodes), 1), sum(node["waiting"] for node in nodes)
+    overview: Overview = {
+        "cluster": clipped(reports[0]["cluster"]) if reports else "",
+        "at": now,
+        "view": reports[0]["view"] if reports else None,
+        "agreed": agreed,
+        "summary": _summary(len(nodes), len(reports), agreed, len(findings)),
+        "attention": attention.ranked(findings),
+        "totals": {"nodes": len(nodes), "actors": sum(n["actors"] for n in nodes), "waiting": waiting, "rate": rate},
+        "rate": [rate],
+        "waiting": [waiting],
+        "nodes": nodes,
+        "classes": _classes(loads.values()),
+        "queues": [_queue(*entry) for entry in notable if entry[0]["mailbox"]],
+        "actors": _actors(loads, nodes),
+        "tree": build_tree({node: load.report["supervised"] for node, load in loads.items()}),
+        "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor"),
+        "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
+        "dead_total": sum(report["dead_total"] for report in reports),
+        "saves": sum(report["store"]["saves"] for report in reports),
+        "omitted": {},
+    }
+    overview["omitted"] = _shorten(cast("dict[str, list[object]]", overview))
+    overview["omitted"]["attention"] = len(findings) - len(overview["attention"])
+    return overview
+
+
+def _summary(nodes: int, reporting: int, agreed: bool, findings: int) -> str:
+    members = counted(nodes, "node")
+    if not agreed:
+        members += ", which disagree"
+    elif reporting < nodes:
+        members += f", {nodes - reporting} without a report"
+    elif nodes > 1:
+        members += ", all agree"
+    return f"{members}; {counted(findings, 'thing needs', 'things need') + ' attention' if findings else 'all is well'}"
+
+
+def _node(member: MemberRow, answer: Load | NoAnswerError, now: float) -> NodeRow:
+    row: NodeRow = {
+        "id": member["id"],
+        "address": member["address"],
+        "labels": member["labels"],
+        "state": "no report" if isinstance(answer, RefusedError) else "silent",
+        "reason": None,
+        "up_s": max(int(now - member["started_ms"] / 1000), 0),
+        "share": 0.0,
+        "actors": 0,
+        "waiting": 0,
+        "rate": 0.0,
+        "handlers": 0.0,
+        "busy": 0.0,
+        "lag_ms": 0.0,
+        "version": None,
+    }
+    if not isinstance(answer, Load):
+        return {**row, "reason": clipped(str(answer))}
+    report = answer.report
+    return {
+        **row,
+        "state": "leaving" if member["leaving"] else "ready" if report["ready"] else "not ready",
+        "share": round(report["share"], 4),
+        "actors": sum(one["actors"] for one in report["classes"]),
+        "waiting": sum(one["waiting"] for one in report["classes"]),
+        "rate": round(answer.rate, 1),
+        "handlers": round(answer.handlers, 4),
+        "busy": round(answer.busy, 4),
+        "lag_ms": round(report["stall_seconds_max"] * 1000, 1),
+        "version": clipped(report["version"]),
+    }
+
+
+def _classes(loads: Iterable[Load]) -> list[ClassRow]:
+    by_name: dict[str, list[tuple[ClassReport, ClassLoad]]] = {}
+    for load in loads:
+        for one in load.report["classes"]:
+            by_name.setdefault(one["name"], []).append((one, load.classes[one["name"]]))
+    total = sum(load.loop for parts in by_name.values() for _, load in parts)
+    rows: list[ClassRow] = []
+    for name, parts in by_name.items():
+        timed = [(load.turn_seconds, load.turns or 1) for _, load in parts if load.turn_seconds is not None]
+        mean = sum(seconds * turns for seconds, turns in timed) / sum(turns for _, turns in timed) if timed else None
+        busy = sum(load.loop for _, load in parts)
+        rows.append(
+            {
+                "name": name,
+                "actors": sum(one["actors"] for one, _ in parts),
+                "turns": sum(one["turns"] for one, _ in parts),
+                "waiting": sum(one["waiting"] for one, _ in parts),
+                "failures": sum(one["failures"] for one, _ in parts),
+                "rate": round(sum(load.rate for _, load in parts), 1),
+                "handler_ms": None if mean is None else round(mean * 1000, 4),
+                "loop_seconds": sum(one["loop_seconds"] for one, _ in parts),
+                "busy": round(busy, 4),
+                "loop_share": round(busy / total, 4) if total else 0.0,
+            }
+        )
+    return sorted(rows, key=lambda row: (-row["loop_share"], -row["rate"], -row["actors"], row["name"]))
+
+
+def _queue(row: ActorRow, node: str, load: Load) -> QueueRow:
+    turn_seconds = load.turn_seconds(row["class"]) if row["state"] == "active" else None
+    wait = None if turn_seconds is None else round(turn_seconds * row["mailbox"], 6)
+    return {"actor": row["actor"], "node": node, "state": row["state"], "waiting": row["mailbox"], "wait_s": wait}
+
+
+def _actors(loads: Mapping[str, Load], nodes: list[NodeRow]) -> list[list[Any]]:
+    index = {node["id"]: at for at, node in enumerate(nodes)}
+    found: dict[str, list[Any]] = {}
+    for node, load in loads.items():
+        for row in (*load.report["actors"], *(row for part in load.report["supervised"] for row in part["listed"])):
+            key, place = row["actor"].removeprefix(row["class"]), None if "waits_for" in row else index[node]
+            activity = row["mailbox"], "" if row["state"] == "active" else row["state"], row["running"]
+            found[row["actor"]] = [row["class"], key, place, None, *activity, row["supervisor"], row["restarts"]]
+    return sorted(found.values(), key=lambda entry: (not entry[5], -entry[4]))
+
+
+def _merged(rows: list[Logged], *equal_in: str) -> list[Logged]:
+    """Count the equal entries of all nodes in the latest one, and put the latest first."""
+    merged: dict[object, Logged] = {}
+    for row in sorted(rows, key=lambda row: -row["at"]):
+        key = tuple(row.get(name) for name in equal_in)
+        if key in merged:
+            merged[key]["times"] += row["times"]
+        else:
+            merged[key] = row.copy()
+    return list(merged.values())
+
+
+def _shorten(lists: dict[str, list[object]]) -> dict[str, int]:
+    """Cut the lists to their limits, then halve the largest until all fit. Return how many entries each has lost."""
+    lengths = {name: len(lists[name]) for name in LIMITS}
+
+    def cut(name: str, length: int) -> int:
+        del lists[name][length:]
+        return len(json.dumps(lists[name], default=str))
+
+    sizes = {name: cut(name, limit) for name, limit in LIMITS.items()}
+    while sum(sizes.values()) > BYTES_MAX:
+        largest = max(sizes, key=sizes.__getitem__)
+        sizes[largest] = cut(largest, len(lists[largest]) // 2)
+    return {name: length - len(lists[name]) for name, length in lengths.items()}

@@ -1,0 +1,60 @@
+"""Turns two reports of one node into rates."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from .shapes import ClassReport, Report
+
+SPAN_LEAST = 0.001
+
+
+@dataclass(frozen=True, slots=True)
+class ClassLoad:
+    """One class on one node, between two reports.
+
+    Attributes:
+        turns: The number of turns.
+        rate: Turns per second.
+        loop: The fraction of the event loop's time that its handlers took.
+        turn_seconds: A turn's mean duration; of earlier turns if none was measured in between.
+    """
+
+    turns: int
+    rate: float
+    loop: float
+    turn_seconds: float | None
+
+
+class Load:
+    """What one node did between two reports. If they are the same report, all rates are zero."""
+
+    def __init__(self, before: Report, after: Report) -> None:
+        """Compare the reports."""
+        span = after["clock"] - before["clock"]
+        per_second = 1 / span if span >= SPAN_LEAST else 0.0
+        earlier = {one["name"]: _counters(one) for one in before["classes"]}
+        self.report = after
+        self.classes: dict[str, ClassLoad] = {}
+        for one in after["classes"]:
+            now, then = _counters(one), earlier.get(one["name"], (0, 0, 0, 0))
+            turns, loop, measured, seconds = (max(new - old, 0) for new, old in zip(now, then, strict=True))
+            if measured < 0.5:
+                measured, seconds = now[2:]
+            mean = seconds / measured if measured >= 0.5 else None
+            self.classes[one["name"]] = ClassLoad(int(turns), turns * per_second, loop * per_second, mean)
+        self.rate = sum(one.rate for one in self.classes.values())
+        self.handlers = min(sum(one.loop for one in self.classes.values()), 1.0)
+        cpu = (after["loop_cpu_seconds"] - before["loop_cpu_seconds"]) * per_second
+        self.busy = min(max(cpu, self.handlers), 1.0)
+        """The fraction of time in which the loop worked. A handler that blocks counts, though it uses no CPU."""
+
+    def turn_seconds(self, class_name: str) -> float | None:
+        """Return the mean duration of a class's turns, if it is known."""
+        return self.classes[class_name].turn_seconds if class_name in self.classes else None
+
+
+def _counters(one: ClassReport) -> tuple[float, float, float, float]:
+    handlers = one["handlers"].values()
+    measured, seconds = sum(sum(each["counts"]) for each in handlers), sum(each["seconds"] for each in handlers)
+    return one["turns"], one["loop_seconds"], measured, seconds

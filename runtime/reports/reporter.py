@@ -1,0 +1,182 @@
+"""`Reporter`: assembles a node's report from its counters, a census of its actors and the measured durations."""
+
+from __future__ import annotations
+
+import os
+import statistics
+import time
+from collections import Counter
+from collections.abc import Mapping
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from ringcast.logger import recent_warnings
+from ringcast.version import __version__
+
+from ...discovery.partitions.groups import BY_VALUE
+from ...discovery.partitions.table import PARTITIONS
+from ..routing.node_calls import SYSTEM
+from .census import Census
+from .detail import describe
+from .listing import list_actors
+from .meter import SAVE, Meter
+from .reports import MAX_LISTED, REQUESTS, Reports
+from .shapes import ClassReport, DeadLetterRow, Report, StoreReport, WarningRow
+from .shared_result import SharedResult
+from .wording import clipped
+
+if TYPE_CHECKING:
+    from ...discovery.member import View
+    from ..activation.kinds import Kind
+
+TREE_ROWS = 200
+LETTERS_READ, LETTERS_LISTED = 1000, 20
+STORE_FAILURE_SHOWN = 60.0
+"""Seconds for which a failure of the store is reported if the store is not used again."""
+
+
+class Reporter:
+    """Answers the requests that `reports` lists."""
+
+    def __init__(self, parts: Reports) -> None:
+        """Report on the node that `parts` belongs to."""
+        self.meter = Meter(parts.host, parts.store)
+        self.report = SharedResult(self._report)
+        self._parts, self._host = parts, parts.host
+        self._turns: dict[str, int] = {}
+
+    async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Answer a request.
+
+        Raises:
+            ValueError: If the request is unknown or malformed.
+        """
+        match what:
+            case "report":
+                return await self.report()
+            case "actor":
+                return await describe(self._parts, self.meter, details["name"])
+            case "actors":
+                return await list_actors(self._host.kinds, self._parts.lifecycle, details)
+            case "tree":
+                census = Census(self._parts.lifecycle, MAX_LISTED)
+                spawned = sum([(await census.count(kind))["spawned"] for kind in self._kinds()])
+                return {"total": spawned + census.without_node, "supervised": list(census.supervised.values())}
+            case _:
+                raise ValueError(f"it asks for {what!r:.50}; there are {', '.join(REQUESTS)}")
+
+    def _kinds(self) -> list[Kind]:
+        return [kind for kind in self._host.kinds.by_name.values() if kind.name != SYSTEM]
+
+    async def _report(self) -> Report:
+        parts, node = self._parts, self._parts.node
+        self.meter.keep_on()
+        stats, clock, cpu_seconds = node.stats(), monotonic(), time.thread_time()
+        self.meter.calls.settle(int(stats["calls"]))
+        store = self._store(int(stats["state_saves"]))
+        census = Census(parts.lifecycle, TREE_ROWS)
+        classes, actors = await self._classes(census), await census.notable()
+        view, waits_for = parts.standing()
+        errors: Counter[str] = Counter()
+        for kind in self._kinds():
+            errors.update(kind.call_errors)
+        leaving, suspect = sum(one.leaving for one in view.members), int(stats.get("membership_members_suspect", 0))
+        return {
+            "id": node.id,
+            "address": node.address,
+            "cluster": node.cluster,
+            "version": __version__,
+            "pid": os.getpid(),
+            "at": time.time(),
+            "clock": clock,
+            "ready": node.ready,
+            "waits_for": waits_for,
+            "view": {"lineage": view.lineage, "number": view.number},
+            "members": {"alive": max(len(view.members) - leaving - suspect, 0), "suspect": suspect, "leaving": leaving},
+            "share": self._share(view),
+            "lease_seconds": max(stats["lease_left_s"], 0.0),
+            "fences": int(stats.get("membership_fences", 0)),
+            "stall_seconds_max": parts.longest_stall(),
+            "loop_cpu_seconds": cpu_seconds,
+            "calls_pending": int(stats["calls_pending"]),
+            "peers_held": int(stats["peers_held"]),
+            "in_flight_bytes": int(stats["in_flight_bytes"]),
+            "restarts": {"failed": int(stats["restarts"]), "node_lost": int(stats["restarts_elsewhere"])},
+            "call_errors": dict(errors),
+            "actors_without_node": census.without_node,
+            "dead_total": self._host.dead.total,
+            "store": store,
+            "classes": classes,
+            "actors": actors,
+            "busiest": self.meter.take_busiest(),
+            "supervised": list(census.supervised.values()),
+            "warnings": self._warnings(),
+            "dead_letters": self._dead_letters(),
+            "sections": {name: read() for name, read in parts.sections.items()},
+        }
+
+    async def _classes(self, census: Census) -> list[ClassReport]:
+        classes: list[ClassReport] = []
+        for kind in self._kinds():
+            calls = self.meter.calls.totals.get(kind.name)
+            if not (kind.cells or kind.ended_turns or kind.failures or calls or kind.name in self._turns):
+                continue
+            found = await census.count(kind)
+            found["turns"] = self._turns[kind.name] = max(found["turns"], self._turns.get(kind.name, 0))
+            estimate = self.meter.handlers[kind.name]
+            estimate.settle(found["turns"])
+            found["handlers"] = {method: tally.histogram() for method, tally in estimate.totals.items()}
+            found["loop_seconds"] = sum(tally.loop_seconds for tally in estimate.totals.values())
+            found["calls"] = None if calls is None else calls.histogram()
+            classes.append(found)
+        for name, estimate in self.meter.handlers.items():
+            if name not in self._turns:
+                estimate.counted = 0
+        return classes
+
+    def _share(self, view: View) -> float:
+        kinds, me = self._host.kinds, self._host.kinds.members.get(self._host.node_id)
+        if me is None:
+            return 0.0
+        shares = kinds.groups.shares_of(view, me.id)
+        groups = [name for name in self._turns if name in me.hosts] or list(me.hosts) or [BY_VALUE]
+        return statistics.median_low(shares.get(name, 0).bit_count() for name in groups) / PARTITIONS
+
+    def _store(self, saves: int) -> StoreReport:
+        failures = self._parts.store.failures
+        self.meter.saves.settle(saves)
+        is_failing = failures.last and failures.successes == self._parts.store.successes
+        return {
+            "saves": saves,
+            "errors": failures.errors,
+            "conflicts": failures.conflicts,
+            "save_seconds": self.meter.saves.totals[SAVE].histogram(),
+            "failing": clipped(failures.last)
+            if is_failing and monotonic() - failures.at < STORE_FAILURE_SHOWN
+            else None,
+        }
+
+    def _warnings(self) -> list[WarningRow]:
+        node = self._host.node_id
+        return [
+            {
+                "at": one.at,
+                "level": one.level,
+                "node": node,
+                "event": clipped(one.event),
+                "actor": one.actor and clipped(one.actor),
+                "why": clipped(one.why),
+                "times": one.times,
+            }
+            for one in recent_warnings(node)
+            if one.event != "dead letter"
+        ]
+
+    def _dead_letters(self) -> list[DeadLetterRow]:
+        equal: dict[tuple[str, str, str], list[float]] = {}
+        for letter in reversed(list(self._host.dead)[-LETTERS_READ:]):
+            equal.setdefault((letter.actor, letter.method, letter.reason), []).append(letter.at)
+        return [
+            {"at": at[0], "actor": clipped(actor), "method": clipped(method), "reason": clipped(why), "times": len(at)}
+            for (actor, method, why), at in list(equal.items())[:LETTERS_LISTED]
+        ]

@@ -1,0 +1,197 @@
+"""`Reports`: a node's entry to this package. The code that does the work is imported with the first request.
+
+The same requests arrive on the control channel and, as the verb ``report``, from other members:
+
+    report   the node's `Report`
+    actor    the `ActorDetail` of the actor called ``name``
+    actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
+    tree     the supervised actors, more of them than a report holds
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from bisect import bisect_left
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from ringcast.errors import NodeStopped, Unreachable
+
+from ...actors.actor import imported_types
+from ..routing.node_calls import SYSTEM
+
+if TYPE_CHECKING:
+    from ...discovery.member import View
+    from ...discovery.membership import Membership
+    from ..activation.host import Host
+    from ..activation.kinds import Kind
+    from ..durable.node_store import NodeStore
+    from ..routing.node_calls import NodeCalls
+    from ..supervision.lifecycle import Lifecycle
+    from .observer import Observer
+    from .reporter import Reporter
+    from .shapes import MemberRow, Report
+
+REQUESTS: Final = ("report", "actor", "actors", "tree")
+VERB: Final = "report"
+MAX_LISTED: Final = 10_000
+"""Maximum actors in one response."""
+PEER_TIMEOUT: Final = 0.8
+"""Seconds that a node waits for another member's answer."""
+MARKS_MAX: Final = 4096
+
+
+class NoAnswerError(Exception):
+    """A node or the cluster gave no usable answer. The message gives the cause and the fix."""
+
+
+class RefusedError(NoAnswerError):
+    """A node is alive, but refused the request or does not know it."""
+
+
+class ReportedNode(Protocol):
+    """The part of `Node` that reports use."""
+
+    @property
+    def id(self) -> str:
+        """The node's id."""
+        ...
+
+    @property
+    def address(self) -> str:
+        """The node's advertised address."""
+        ...
+
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster."""
+        ...
+
+    @property
+    def ready(self) -> bool:
+        """Whether the node can serve calls."""
+        ...
+
+    def stats(self) -> dict[str, int | float]:
+        """Return the node's counters by name."""
+        ...
+
+
+class Reports:
+    """Answers requests about one run of a node, and sends them to other members. Use it on the node's event loop."""
+
+    def __init__(
+        self,
+        node: ReportedNode,
+        host: Host,
+        lifecycle: Lifecycle,
+        store: NodeStore,
+        system: NodeCalls,
+        membership: Membership,
+        longest_stall: Callable[[], float],
+    ) -> None:
+        """Register the verb. Nothing is measured until a report is requested."""
+        self.node, self.host, self.lifecycle, self.store = node, host, lifecycle, store
+        self.longest_stall = longest_stall
+        self.sections: dict[str, Callable[[], Any]] = {}
+        """Functions whose plain results are added to each report, by name."""
+        self._system, self._membership = system, membership
+        self._marks: list[tuple[int, float]] = [(0, 0.0)]
+        """The number of actors started so far, and the Unix time; see `mark`."""
+        self._reporter: Reporter | None = None
+        self._observer: Observer | None = None
+        system.verbs[VERB] = self.answer
+
+    async def report(self) -> Report:
+        """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
+        return await self._loaded().report()
+
+    async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Answer one of `REQUESTS`."""
+        return await self._loaded().answer(what, details)
+
+    @property
+    def observer(self) -> Observer:
+        """The cluster as seen from this node, over its links."""
+        if self._observer is None:
+            from .observer import Observer
+
+            self._observer = Observer(self)
+        return self._observer
+
+    def stop(self) -> None:
+        """Stop measuring in a forked child, where the meter's task no longer runs."""
+        if self._reporter is not None:
+            self._reporter.meter.stop()
+
+    def _loaded(self) -> Reporter:
+        if self._reporter is None:
+            from .reporter import Reporter
+
+            self._reporter = Reporter(self)
+        return self._reporter
+
+    # ---- the cluster -----------------------------------------------------------------------------
+
+    def standing(self) -> tuple[View, str]:
+        """Return the installed view (or the last known one), and what the node waits for if it is not ready."""
+        installed, reason = self.host.kinds.view, self._membership.waiting_reason
+        return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
+
+    def member_rows(self) -> list[MemberRow]:
+        """Describe the members, most senior first."""
+        return [
+            {
+                "id": member.id,
+                "incarnation": member.incarnation,
+                "address": member.address,
+                "labels": dict(member.labels),
+                "hosts": sorted(member.hosts),
+                "leaving": member.leaving,
+                "started_ms": member.started_ms,
+            }
+            for member in self.standing()[0].members
+        ]
+
+    async def roster(self) -> list[MemberRow]:
+        """See `Cluster.roster`."""
+        return sorted(self.member_rows(), key=lambda member: member["id"] != self.host.node_id)
+
+    async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Any:
+        """See `Cluster.request`."""
+        try:
+            async with asyncio.timeout(None if member["id"] == self.host.node_id else PEER_TIMEOUT):
+                return await self._system.call(member["id"], VERB, what, dict(details))
+        except TimeoutError:
+            raise NoAnswerError(f"no answer within {PEER_TIMEOUT:g} s: the node hangs, or is stopped") from None
+        except (Unreachable, NodeStopped) as error:
+            raise NoAnswerError(str(error)) from None
+        except Exception as error:  # whatever the other node raised
+            raise RefusedError(str(error)) from None
+
+    def kind(self, wanted: str) -> Kind:
+        """Return the class with this full or short name; see `full_name`."""
+        from .names import full_name, is_named
+
+        kinds = self.host.kinds
+        names = {name for member in kinds.members.values() for name in member.hosts} | kinds.by_name.keys()
+        if not any(is_named(name, wanted) for name in names):  # it may be imported, but need labels that nobody has
+            names |= {actor.name for actor in imported_types() if is_named(actor.name, wanted)}
+        return kinds.named(full_name(wanted, names - {SYSTEM}))
+
+    # ---- when actors started ---------------------------------------------------------------------
+
+    def mark(self) -> None:
+        """Note how many actors have started by now. An activation's epoch then tells its start to a second."""
+        marks, started = self._marks, self.host._epochs
+        if started != marks[-1][0]:
+            now = time.time()
+            marks.append((started, marks.pop()[1] if 0 <= now - marks[-1][1] < 0.75 else now))
+            if len(marks) > MARKS_MAX:
+                del marks[2 : MARKS_MAX // 2 : 2]  # old starts become less precise
+
+    def started_at(self, epoch: int) -> float:
+        """Return the Unix time at which the activation with this epoch started."""
+        at = bisect_left(self._marks, (epoch & 0xFFFF_FFFF, 0.0))
+        return self._marks[at][1] if at < len(self._marks) else time.time()

@@ -1,0 +1,126 @@
+"""Describes activations, and spawned actors that have no node, as rows of a listing."""
+
+from __future__ import annotations
+
+import math
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from ringcast.logger import recent_warnings
+
+from ...actors.ref import SPAWNED, display
+from ..supervision.child_side import supervisor_of
+from ..supervision.spawn_state import spawn_state_of
+from .shapes import ActorRow, Failing, RunningTurn
+from .wording import clipped
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.envelope import Envelope
+    from ..registry.rows import Row
+    from ..supervision.lifecycle import Lifecycle
+
+KEEPS_FAILING = 3
+"""The number of recent failures from which an actor is reported as failing repeatedly."""
+
+
+def waiting(cell: Cell) -> int:
+    """Return the number of messages that wait for an actor on its node."""
+    return len(cell.queue or ()) + len(cell.parked or ())
+
+
+def restarts(cell: Cell) -> int:
+    """Return how often a supervisor has restarted an actor on this node."""
+    spawn_state = spawn_state_of(cell)
+    return 0 if spawn_state is None else spawn_state.restarts
+
+
+def turns(cell: Cell) -> list[tuple[Envelope, float]]:
+    """Return the message and the monotonic start time of each running turn."""
+    exclusive = [] if cell.current is None else [(cell.current, cell.since)]
+    return exclusive + [(envelope, since) for envelope, _, since, _ in (cell.side or {}).values()]
+
+
+def running(cell: Cell) -> list[RunningTurn]:
+    """Describe the running turns."""
+    now = monotonic()
+    return [
+        {"method": envelope[0].name, "seconds": round(now - since, 3), "limit": _limit(envelope, since)}
+        for envelope, since in turns(cell)
+    ]
+
+
+def _limit(envelope: Envelope, since: float) -> float | None:
+    if envelope[0].streams:
+        return None
+    limit = min(envelope[0].options.timeout or math.inf, envelope[5] - since)
+    return None if limit == math.inf else round(max(limit, 0.0), 3)
+
+
+def is_near_limit(turn: RunningTurn) -> bool:
+    """Return whether a turn has used half of its time."""
+    return turn["limit"] is not None and turn["seconds"] >= turn["limit"] / 2
+
+
+def keeps_failing(cell: Cell) -> bool:
+    """Return whether an actor has failed several times, and has not stayed up for long since."""
+    return cell.failures >= KEEPS_FAILING and monotonic() - cell.not_before < cell.kind.actor.options.supervision.within
+
+
+def state(cell: Cell, lifecycle: Lifecycle) -> str:
+    """Return the `state` of an activation's row."""
+    if cell.is_going:
+        return "ending"
+    if lifecycle.supervisors.is_failing(cell, monotonic()):
+        return "failing"
+    if cell.actor is not None and cell.retiring is None:
+        return "active"
+    return "restarting" if cell.failures or restarts(cell) else "starting"
+
+
+def describe_cell(cell: Cell, lifecycle: Lifecycle) -> ActorRow:
+    """Describe an activation."""
+    spawn_state = spawn_state_of(cell)
+    row: ActorRow = {
+        "actor": cell.name,
+        "class": cell.kind.name,
+        "state": state(cell, lifecycle),
+        "mailbox": waiting(cell),
+        "running": running(cell),
+        "supervisor": supervisor_of(cell),
+        "restart": None if spawn_state is None else spawn_state.restart.value,
+        "restarts": restarts(cell),
+        "failures": cell.failures,
+    }
+    if row["state"] == "failing" or keeps_failing(cell):
+        row["failing"] = failure(cell)
+    return row
+
+
+def failure(cell: Cell) -> Failing:
+    """Describe the last failure of an actor."""
+    spawn_state, name = spawn_state_of(cell), cell.name
+    if spawn_state is not None:
+        why = spawn_state.why
+    else:
+        logged = (one for one in recent_warnings(cell.host.node_id) if one.actor == name and one.level == "error")
+        why = next((one.why for one in logged), "")
+    pause = cell.not_before - monotonic()
+    return {"why": clipped(why or "see the log of its node"), "starts_in": pause if 0 < pause < math.inf else None}
+
+
+def describe_row(row: Row, why: str) -> ActorRow:
+    """Describe a spawned actor that has a registry row but is not running on any node."""
+    (class_name, path), parent = row.id, row.parent
+    return {
+        "actor": display(class_name, (SPAWNED, path)),
+        "class": class_name,
+        "state": f"waiting: {why}",
+        "waits_for": why,
+        "mailbox": 0,
+        "running": [],
+        "supervisor": "root" if parent is None else display(*parent),
+        "restart": row.restart.value,
+        "restarts": 0,
+        "failures": 0,
+    }

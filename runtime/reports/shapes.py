@@ -1,0 +1,234 @@
+"""The documents that a node returns about itself. They hold plain values only, and travel as msgpack or JSON.
+
+Counters are totals since the node started and never fall. Durations are measured only while reports are requested.
+"""
+
+from typing import Any, Final, NotRequired, TypedDict
+
+BUCKETS: Final = (0.0001, 0.001, 0.01, 0.1, 1.0, 10.0)
+"""The upper bounds of the histogram buckets in seconds. One more bucket holds the rest."""
+
+QUEUES_MAX: Final = 50
+"""Maximum entries in each list of notable actors."""
+
+SIBLINGS_MAX: Final = 20
+"""A supervisor's children of one class are listed up to this number, and counted above it."""
+
+
+class Histogram(TypedDict):
+    """Estimated counts for each of `BUCKETS` and the rest (not cumulative), and their total seconds."""
+
+    counts: list[float]
+    seconds: float
+
+
+class MemberRow(TypedDict):
+    """A member of the view."""
+
+    id: str
+    incarnation: int
+    address: str
+    labels: dict[str, str]
+    hosts: list[str]
+    leaving: bool
+    started_ms: int
+
+
+class ViewId(TypedDict):
+    """Identifies a view. Members agree if theirs are equal."""
+
+    lineage: str
+    number: int
+
+
+class RunningTurn(TypedDict):
+    """A turn in progress. `limit` is the time it may take in all, or None."""
+
+    method: str
+    seconds: float
+    limit: float | None
+
+
+class Failing(TypedDict):
+    """The last error of an actor that keeps failing, and the seconds until its next start, if one is scheduled."""
+
+    why: str
+    starts_in: float | None
+
+
+_OfClass = TypedDict("_OfClass", {"class": str})
+
+
+class ActorRow(_OfClass):
+    """One actor in a listing."""
+
+    actor: str
+    state: str
+    """``active``, ``starting``, ``restarting``, ``failing``, ``ending``, or ``waiting: `` and the reason."""
+    waits_for: NotRequired[str]
+    """Why the actor has no node. Absent if it has one."""
+    mailbox: int
+    running: list[RunningTurn]
+    supervisor: str | None
+    restart: str | None
+    restarts: int
+    failures: int
+    failing: NotRequired[Failing]
+
+
+class Siblings(TypedDict):
+    """The children of one class under one supervisor. `listed` holds at most `SIBLINGS_MAX` of them."""
+
+    supervisor: str
+    class_name: str
+    count: int
+    restarts: int
+    inactive: int
+    listed: list[ActorRow]
+
+
+class ClassReport(TypedDict):
+    """One actor class on one node."""
+
+    name: str
+    by_value: bool
+    actors: int
+    spawned: int
+    turns: int
+    failures: int
+    waiting: int
+    waiting_max: int
+    running_seconds_max: float
+    loop_seconds: float
+    """Time that its handlers spent on the event loop, without their waits."""
+    handlers: dict[str, Histogram]
+    """Handler durations by method."""
+    calls: Histogram | None
+    """Durations of the asks that this node made to the class, wherever they ran."""
+
+
+class BusyActor(TypedDict):
+    """An actor whose measured turns took long in sum: its turn counter, and the mean duration of those turns."""
+
+    actor: str
+    turns: int
+    turn_seconds: float
+
+
+class StoreReport(TypedDict):
+    """A node's use of its store. `failing` is the last error, if it is recent and nothing has succeeded since."""
+
+    saves: int
+    errors: int
+    conflicts: int
+    save_seconds: Histogram
+    failing: str | None
+
+
+class WarningRow(TypedDict):
+    """Equal log events of level warning or above. `at` and `why` are those of the last one."""
+
+    at: float
+    level: str
+    node: str
+    event: str
+    actor: str | None
+    why: str
+    times: int
+
+
+class DeadLetterRow(TypedDict):
+    """Equal dead letters. `at` is the time of the last one."""
+
+    at: float
+    actor: str
+    method: str
+    reason: str
+    times: int
+
+
+class Report(TypedDict):
+    """Everything that one node says about itself."""
+
+    id: str
+    address: str
+    cluster: str
+    version: str
+    pid: int
+    at: float
+    """Unix time."""
+    clock: float
+    """Monotonic time, for rates."""
+    ready: bool
+    waits_for: str
+    view: ViewId
+    members: dict[str, int]
+    """The numbers of ``alive``, ``suspect`` and ``leaving`` members."""
+    share: float
+    """The fraction of keys that the node owns: the median over the classes it hosts."""
+    lease_seconds: float
+    fences: int
+    stall_seconds_max: float
+    """The longest stall of the event loop in the last minute."""
+    loop_cpu_seconds: float
+    """CPU time of the event loop's thread: handlers, the runtime and the rest of the application."""
+    calls_pending: int
+    peers_held: int
+    in_flight_bytes: int
+    restarts: dict[str, int]
+    """By reason: ``failed`` and ``node_lost``."""
+    call_errors: dict[str, int]
+    """Failed calls of this node, by the name of the error's class."""
+    actors_without_node: int
+    dead_total: int
+    store: StoreReport
+    classes: list[ClassReport]
+    actors: list[ActorRow]
+    """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""
+    busiest: list[BusyActor]
+    supervised: list[Siblings]
+    warnings: list[WarningRow]
+    dead_letters: list[DeadLetterRow]
+    sections: dict[str, Any]
+    """What other parts of the node add; see `Reports.sections`."""
+
+
+class Awaited(TypedDict):
+    """An ask that a running turn waits for."""
+
+    actor: str
+    method: str
+    node: str | None
+
+
+class Activity(TypedDict):
+    """A running turn, and the ``file:line`` at which it is suspended."""
+
+    method: str
+    seconds: float
+    at: str | None
+
+
+class ActorDetail(TypedDict):
+    """Where one actor is, why, and what it is doing."""
+
+    actor: str
+    state: str
+    """A state of `ActorRow`, ``inactive``, ``nowhere``, ``absent``, or ``unknown`` if its node has not answered."""
+    node: str | None
+    address: str | None
+    placement: str
+    """``ring``, ``labels``, ``spawned``, ``inactive`` or ``nowhere``."""
+    why_there: str
+    partition: int | None
+    since: float | None
+    doing: list[Activity]
+    waits_for: list[Awaited]
+    mailbox: int
+    wait_seconds: float | None
+    """How long a new message would wait, if the handlers' durations are known."""
+    callers: dict[str, int]
+    """The number of unanswered asks, by calling actor or node."""
+    supervisor: str | None
+    restarts: int
+    failure: str | None

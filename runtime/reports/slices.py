@@ -1,0 +1,56 @@
+"""Walks over many activations in short slices, between which the event loop runs the actors."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from itertools import islice
+from time import monotonic
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+SLICE = 0.0005
+"""Seconds of work after which a walk yields to the event loop."""
+BATCH = 128
+LOOK_BACK = 4096
+"""How far `batches` searches for its place after entries were removed."""
+
+
+class Slices:
+    """The time budget of one walk."""
+
+    def __init__(self) -> None:
+        """Start the first slice."""
+        self._end = monotonic() + SLICE
+
+    async def pause(self) -> None:
+        """Yield to the event loop if the slice is used up."""
+        if monotonic() >= self._end:
+            await asyncio.sleep(0)
+            self._end = monotonic() + SLICE
+
+    async def over(self, items: dict[Any, T]) -> AsyncIterator[list[T]]:
+        """Yield the values of a dict in batches, with pauses."""
+        for batch in batches(items):
+            yield batch
+            await self.pause()
+
+
+def batches(items: dict[Any, T]) -> Iterator[list[T]]:
+    """Yield the values of a dict that may change between batches. None comes twice; a few may be missed.
+
+    Copying a large dict blocks the loop, so the rest is copied only if the dict does change.
+    """
+    values, seen, last = iter(items.values()), 0, None
+    try:
+        while batch := list(islice(values, BATCH)):
+            seen, last = seen + len(batch), batch[-1]
+            yield batch
+    except RuntimeError:
+        rest = list(islice(reversed(items.values()), max(len(items) - seen + LOOK_BACK, 0)))
+        unseen = max(len(items) - seen, 0)
+        del rest[next((at for at in range(unseen, len(rest)) if rest[at] is last), unseen) :]
+        while rest:
+            yield rest[-BATCH:]
+            del rest[-BATCH:]

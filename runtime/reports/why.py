@@ -1,0 +1,171 @@
+"""Explains one actor: finds its node, follows what it waits for across the cluster, and puts that into words."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from ...actors.ref import display
+from .cluster import Cluster, ask_all
+from .detail import unknown
+from .names import parse_actor
+from .reports import NoAnswerError, RefusedError
+from .shapes import ActorDetail, Awaited, MemberRow
+from .wording import counted, duration, messages_wait
+
+CHAIN_MAX = 5
+
+_ABSENT = ("unknown", "inactive", "absent")
+
+
+class Why(ActorDetail):
+    """An actor's description, with the actors behind it and the text to show."""
+
+    chain: list[ActorDetail]
+    """The actor that it waits for, the one that this one waits for, and so on."""
+    silent: dict[str, str]
+    """The nodes whose answers are missing from the explanation, each with the reason."""
+    headline: str
+    lines: list[list[str]]
+    """Pairs of a label and a sentence."""
+
+
+async def explain(cluster: Cluster, name: str) -> Why:
+    """Explain the actor of this name; see `parse_actor`.
+
+    Raises:
+        ValueError: If `name` is not an actor's name.
+        NoAnswerError: If no node answers, or (`RefusedError`) the class is unknown or ambiguous.
+    """
+    class_name, keys = parse_actor(name)
+    search = _Search(cluster, await cluster.roster())
+    found = await search.find(display(class_name, keys[0]))
+    for key in keys[1:]:
+        if found["state"] not in (*_ABSENT, "nowhere"):
+            break
+        other = await search.find(display(class_name, key))
+        if other["state"] not in _ABSENT and other["why_there"] != found["why_there"]:
+            found = other
+    path = [found]
+    while len(path) <= CHAIN_MAX and path[-1]["waits_for"]:
+        call = path[-1]["waits_for"][0]
+        if any(call["actor"] == earlier["actor"] for earlier in path):
+            break
+        try:
+            path.append(await search.find(call["actor"], call["node"]))
+        except (NoAnswerError, ValueError):
+            path.append({**unknown(call["actor"]), "node": call["node"]})
+    last = path[-1]
+    missing = search.failed if last["state"] == "unknown" else {}
+    silent = {node: str(error) for node, error in missing.items() if last["node"] in (None, node)}
+    lines = [*_lines(path), *(["no answer", f"node {node}: {why}"] for node, why in silent.items())]
+    return {**found, "chain": path[1:], "silent": silent, "headline": _headline(found), "lines": lines}
+
+
+class _Search:
+    """Finds actors, and waits for each silent node only once."""
+
+    def __init__(self, cluster: Cluster, members: list[MemberRow]) -> None:
+        self.failed: dict[str, NoAnswerError] = {}
+        self._cluster = cluster
+        self._members = {member["id"]: member for member in members}
+
+    async def find(self, name: str, hint: str | None = None) -> ActorDetail:
+        """Ask one node, then the owner that it names, or all other nodes if it names none."""
+        self.failed = {node: error for node, error in self.failed.items() if not isinstance(error, RefusedError)}
+        left = {node: member for node, member in self._members.items() if node not in self.failed}
+        nodes = [hint] if hint is not None and hint in left else list(left)[:1]
+        best: ActorDetail | None = None
+        while nodes:
+            asked = [left.pop(node) for node in nodes]
+            for member, answer in await ask_all(self._cluster, asked, ActorDetail, "actor", name=name):
+                if isinstance(answer, NoAnswerError):
+                    self.failed[member["id"]] = answer
+                elif answer["state"] != "unknown":
+                    return answer
+                else:
+                    best = answer
+            owner = None if best is None else best["node"]
+            nodes = [node for node in left if owner in (None, node)]
+        if best is None:
+            raise next(iter(self.failed.values()), NoAnswerError("the node is not a member of a cluster yet"))
+        if best["node"] is None and not self.failed:
+            return {**best, "state": "absent", "why_there": "it was never spawned, or has ended"}
+        return {**best, "node": best["node"] or hint}
+
+
+def _headline(found: ActorDetail) -> str:
+    name, place = found["actor"], f"node {found['node']} ({found['address']})"
+    match found["state"]:
+        case "absent":
+            return f"{name} does not exist"
+        case "nowhere":
+            return f"{name} has no node to run on"
+        case "inactive":
+            return f"{name} is not active; its next message starts it on {place}"
+        case "unknown" if found["node"] is None:
+            return f"{name} is on none of the nodes that answered"
+        case "unknown":
+            return f"{name} belongs on {place}, which gave no answer"
+        case state:
+            return f"{name} is {state} on {place}{_since(found['since'])}"
+
+
+def _since(since: float | None) -> str:
+    if since is None:
+        return ""
+    now = time.time()
+    return time.strftime(
+        ", since %H:%M:%S" if now - since < 43_200 else ", since %F %R", time.localtime(min(since, now))
+    )
+
+
+def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
+    found = path[0]
+    if found["why_there"]:
+        yield ["why there" if found["node"] else "why", found["why_there"]]
+    if found["state"] in (*_ABSENT, "nowhere"):
+        return
+    yield ["doing", _doing(found)]
+    for at, waiter in enumerate(path):
+        if waiter["waits_for"]:
+            text = _wait(waiter["waits_for"], path[at + 1] if at + 1 < len(path) else None)
+            if any(waiter["waits_for"][0]["actor"] == earlier["actor"] for earlier in path[: at + 1]):
+                text += ": these actors wait for each other"
+            yield ["and that for" if at else "waits for", text]
+        elif at and waiter["doing"]:
+            yield ["which runs", _doing(waiter)]
+    calls = ", ".join(f"{counted(count, 'call')} from {caller}" for caller, count in found["callers"].items())
+    queue = counted(found["mailbox"], "message") + _about(found) if found["mailbox"] else "no messages"
+    yield ["waiting", f"{queue}; unanswered: {calls}" if calls else queue]
+    if found["supervisor"] is not None:
+        yield ["supervisor", f"{found['supervisor']}, {counted(found['restarts'], 'restart')}"]
+    if found["failure"] is not None:
+        yield ["last failure", found["failure"]]
+
+
+def _doing(found: ActorDetail) -> str:
+    turns = (
+        f"{turn['method']}, for {duration(turn['seconds'])}" + (f", at {turn['at']}" if turn["at"] else "")
+        for turn in found["doing"]
+    )
+    return "; ".join(turns) or "nothing at the moment"
+
+
+def _wait(calls: list[Awaited], target: ActorDetail | None) -> str:
+    call = calls[0]
+    text = f"{call['actor']}.{call['method']}"
+    if node := call["node"] if target is None else target["node"]:
+        text += f" on node {node}"
+    if target is not None:
+        if target["state"] == "nowhere":
+            text += f", which has no node: {target['why_there']}"
+        elif target["state"] not in ("active", "unknown"):
+            text += f" ({target['state']})"
+        if target["mailbox"]:
+            text += f", where {messages_wait(target['mailbox'])}{_about(target)}"
+    return text + (" (the oldest of several calls)" if len(calls) > 1 else "")
+
+
+def _about(found: ActorDetail) -> str:
+    return "" if found["wait_seconds"] is None else f": about {duration(found['wait_seconds'])}"

@@ -1,0 +1,37 @@
+"""Formats numbers, durations and untrusted text for sentences and tables."""
+
+from __future__ import annotations
+
+from ..logs.printable import on_one_line
+
+TEXT_MAX = 300
+
+
+def clipped(text: str) -> str:
+    """Return text as one printable line of bounded length."""
+    return on_one_line(text if len(text) <= TEXT_MAX else text[: TEXT_MAX - 1] + "…")
+
+
+def counted(number: int, one: str, many: str | None = None) -> str:
+    """Return ``1 actor`` or ``1,200 actors``."""
+    return f"{number:,} {one if number == 1 else many or one + 's'}"
+
+
+def messages_wait(number: int) -> str:
+    """Return ``1 message waits`` or ``70 messages wait``."""
+    return counted(number, "message waits", "messages wait")
+
+
+def duration(seconds: float) -> str:
+    """Return a duration in a unit that suits its size."""
+    for least, size, unit in ((172_800, 86_400, "d"), (5400, 3600, "h"), (90, 60, "min"), (10, 1, "s")):
+        if seconds >= least:
+            return f"{seconds / size:.0f} {unit}"
+    if seconds >= 1:
+        return f"{seconds:.1f} s"
+    return f"{seconds * 1e6:.0f} µs" if 0 < seconds < 0.001 else f"{seconds * 1e3:.0f} ms"
+
+
+def percent(fraction: float) -> str:
+    """Return a fraction in whole percent."""
+    return "<1%" if 0 < fraction < 0.005 else f"{fraction:.0%}"

@@ -1,0 +1,131 @@
+"""A node's report: its counters, its sampled durations, and that measuring changes nothing else."""
+
+import asyncio
+import traceback
+
+import pytest
+
+from ringcast import Actor, CallTimeout, Node, Unreachable, WrongArguments, tell
+from ringcast.actors.actor import actor_type
+from ringcast.runtime.reports import meter, shared_result, slices, timed
+from ringcast.runtime.reports.shapes import Report
+from ringcast.runtime.reports.validation import validator
+from ringcast.testing import cluster, simulated
+from tests.unit.runtime.places import Place, raised
+from tests.unit.runtime.reports.office import HOSTS, Clerk, Ledger, Printer, of_class, report
+
+CLOCK = [0.0]
+
+
+class Cheap(Actor):
+    async def burn(self) -> None:
+        CLOCK[0] += 1
+
+
+class Dear(Actor):
+    async def burn(self) -> None:
+        CLOCK[0] += 9
+        await self.context.ref(Cheap, 1).burn()
+
+
+@pytest.fixture
+def uncached(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_result, "KEPT", 0.0)
+
+
+@simulated
+async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself() -> None:
+    async def load(node: Node) -> None:
+        for _ in range(1000):
+            await node.ref(Clerk, 1).work(0.003)
+        for _ in range(5):
+            await node.ref(Clerk, 2).read(0.3)
+            await node.ref(Ledger, 1).add()
+        await node.stop(node.ref(Clerk, 1))
+
+    message = actor_type(Clerk).messages["work"]
+    async with cluster(1, hosts=HOSTS) as c:
+        node = c.node(0)
+        assert message.function is Clerk.work
+        assert await report(node) is await report(node)
+        await node.run(load)
+        found = await report(node)
+        assert validator(Report)(found)
+        clerks = of_class(found, "Clerk")
+        assert (clerks["actors"], clerks["turns"]) == (1, 1005)
+        assert clerks["handlers"]["work"]["counts"] == pytest.approx([0, 0, 1000, 0, 0, 0, 0])
+        assert clerks["handlers"]["read"]["counts"] == [0, 0, 0, 0, 5, 0, 0]
+        assert clerks["loop_seconds"] < 0.1
+        assert clerks["calls"] is not None
+        assert sum(clerks["calls"]["counts"]) == pytest.approx(1005, abs=10)
+        assert found["store"]["saves"] == sum(found["store"]["save_seconds"]["counts"]) == 5
+        assert message.function is not Clerk.work
+        await asyncio.sleep(meter.LINGER + 2)
+        assert message.function is Clerk.work
+        assert not {"ask", "_begin_nested"} & vars(node.node._router).keys()
+
+
+@pytest.mark.usefixtures("uncached")
+async def test_loop_time_goes_to_the_class_that_spent_it(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(timed, "monotonic", lambda: CLOCK[0])
+    await here.node._reports.report()
+    for _ in range(500):
+        await here.node.ref(Dear, 1).burn()
+    found = await here.node._reports.report()
+    assert [of_class(found, name)["loop_seconds"] for name in ("Dear", "Cheap")] == pytest.approx([4500, 500])
+
+
+@pytest.mark.usefixtures("uncached")
+async def test_errors_are_the_same_while_measured_and_are_counted(place: Place) -> None:
+    await asyncio.gather(place.owner._reports.report(), place.node._reports.report())
+    clerk = place.node.ref(Clerk, 1)
+    for method in ("ping", "ping", "read", "hurry"):
+        assert type(await raised(getattr(clerk, method)(1, 2))) is WrongArguments
+    assert type(await raised(clerk.work(CLOCK))) is TypeError  # type: ignore[arg-type]
+    text = "".join(traceback.format_exception(await raised(clerk.fail())))
+    assert "office.py" in text
+    assert "timed.py" not in text
+    assert type(await raised(clerk.hurry(60))) is CallTimeout
+    assert type(await raised(place.node.ref(Printer, 1).ping())) is Unreachable
+    assert (await place.node._reports.report())["call_errors"] == {
+        "WrongArguments": 4,
+        "CallTimeout": 1,
+        "Unreachable": 1,
+    }
+
+
+async def test_equal_warnings_are_counted_on_their_own_node(there: Place) -> None:
+    clerk = there.node.ref(Clerk, 1)
+    for _ in range(3):
+        await tell(clerk.fail)
+    await clerk.ping()
+    found = await there.owner._reports.report()
+    [warning] = [one for one in found["warnings"] if one["actor"]]
+    assert (warning["event"], warning["times"], of_class(found, "Clerk")["failures"]) == ("actor failed", 3, 3)
+    assert found["actors"][0].get("failing") == {"why": "ConnectionError: the mail server is down", "starts_in": None}
+    assert not [one for one in (await there.node._reports.report())["warnings"] if one["actor"]]
+
+
+async def test_actors_run_between_the_slices_of_a_report(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slices, "SLICE", 0.0)
+    for key in range(10 * slices.BATCH):
+        await here.node.ref(Clerk, key).ping()
+    walk, iterations = asyncio.create_task(here.node._reports.report()), 0
+    while not walk.done():
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations > 10
+    assert of_class(walk.result(), "Clerk")["turns"] == 10 * slices.BATCH
+
+
+@pytest.mark.parametrize(("removed", "added"), [(range(0), 300), (range(100), 0), (range(900, 1000), 5)])
+def test_a_walk_meets_each_value_once_though_the_dict_changes(removed: range, added: int) -> None:
+    items = {number: number for number in range(1000)}
+    walk = slices.batches(items)
+    met = next(walk) + next(walk)
+    for number in removed:
+        del items[number]
+    items.update((number, number) for number in range(1000, 1000 + added))
+    met += [number for batch in walk for number in batch]
+    assert len(met) == len(set(met))
+    assert set(met) >= items.keys()
