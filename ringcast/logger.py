@@ -7,15 +7,35 @@ starting node calls `load` while it waits to discover peers.
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable
+from functools import partial
 from threading import Lock
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
-__all__ = ["Logger", "before_first", "get_logger", "load"]
+__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings"]
 
 _waiting: list[Callable[[], None]] = []
 _configuring = Lock()
 """Keeps one thread from logging while another is configuring structlog."""
+
+WARNINGS_KEPT = 50
+_KEPT_LEVELS = {"warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
+
+
+class LoggedWarning(NamedTuple):
+    """The last of `times` equal events of level warning or above."""
+
+    at: float
+    level: str
+    event: str
+    actor: str | None
+    why: str
+    times: int
+
+
+_warnings: dict[tuple[object, str, str | None], LoggedWarning] = {}
+"""By node, event and actor, oldest first. They are kept here because the application may configure structlog."""
 
 
 class Logger:
@@ -41,7 +61,33 @@ class Logger:
             import structlog
 
             bound = self._bound = structlog.get_logger(self._name).bind(**self._values)
+        if name in _KEPT_LEVELS and "trace" not in self._values:  # not what the application logs by `context.log`
+            return partial(self._keep, name)
         return getattr(bound, name)
+
+    def _keep(self, method: str, /, event: str, *args: Any, **fields: Any) -> Any:
+        """Log an event, and keep its text for reports."""
+        values = {**self._values, **fields}
+        actor = str(values["actor"])[:1000] if values.get("actor") else None
+        earlier = _warnings.pop(key := (values.get("node"), event, actor), None)
+        times = 1 if earlier is None else earlier.times + 1
+        _warnings[key] = LoggedWarning(time.time(), _KEPT_LEVELS[method], event, actor, _cause(values)[:1000], times)
+        for oldest in list(_warnings)[:-WARNINGS_KEPT]:
+            _warnings.pop(oldest, None)
+        return getattr(self._bound, method)(event, *args, **fields)
+
+
+def _cause(values: dict[str, Any]) -> str:
+    cause = next((values[name] for name in ("why", "error", "reason", "exc_info", "where") if name in values), "")
+    try:
+        return f"{type(cause).__name__}: {cause}" if isinstance(cause, BaseException) else str(cause)
+    except Exception:  # the application's `__str__` failed
+        return type(cause).__name__
+
+
+def recent_warnings(node: str) -> list[LoggedWarning]:
+    """Return the kept warnings of a node, latest first."""
+    return [warning for key, warning in reversed(_warnings.copy().items()) if key[0] == node]
 
 
 def get_logger(name: str) -> Any:

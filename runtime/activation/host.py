@@ -390,6 +390,7 @@ class Host:
         if now - cell.not_before > options.within:
             cell.failures = 0
         cell.failures += 1
+        cell.kind.failures += 1
         if cell.spawn_state is None:
             cell.not_before = now + options.backoff.delay(cell.failures, self.rng)
             if cell.retiring is None and self.kinds.owner_or_none(cell.kind, cell.key) != self.node_id:
@@ -484,6 +485,7 @@ class Host:
         cells = cell.kind.cells
         if cells.get(cell.key) is cell:
             del cells[cell.key]
+            cell.kind.ended_turns += (cell.number or 1) - 1
         cell.settle()
         if cell.spawn_state is not None and reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node:
             for envelope in cell.take_rest():

@@ -43,8 +43,11 @@ class Kind:
     __slots__ = (
         "actor",
         "bound",
+        "call_errors",
         "can_start_inline",
         "cells",
+        "ended_turns",
+        "failures",
         "group",
         "hooks",
         "is_alone",
@@ -71,7 +74,16 @@ class Kind:
         """The explanation that errors give when the class is missing."""
         self.is_bulk_counted = False
         """Whether one count on every partition covers all activations of the class; see `ownership`."""
+        self.ended_turns = self.failures = 0
+        """The turns of its ended activations, not counting their starts, and how often its actors have failed."""
+        self.call_errors: dict[str, int] = {}
         self._know(name, actor)
+
+    def count_error(self, error: BaseException) -> None:
+        """Count a failed call from this node to the class, if the error is one of ringcast's own."""
+        if type(error).__module__ == Unreachable.__module__:
+            name = type(error).__name__
+            self.call_errors[name] = self.call_errors.get(name, 0) + 1
 
     def _know(self, name: str, actor: ActorType | None) -> None:
         self.name = name

@@ -26,6 +26,7 @@ from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, com
 from .row_format import RowFormat
 from .row_names import actor_of_row, row_id
 from .state_format import StateForm
+from .store_failures import StoreFailures
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -87,6 +88,7 @@ class NodeStore:
         """Starts a write without a task, if the store is a `PromptStore`. The caller reports the outcome."""
         self.on_opened: Callable[[str], None] = _ignore
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
+        self.failures = StoreFailures()
         self._host = host
         self._made: Store | None = None if callable(store) else store
         self._make = store if callable(store) else None
@@ -246,7 +248,12 @@ class NodeStore:
             async with self._opening:
                 if name not in self._uses:
                     await self._use_rows(store, name)
-        claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
+        try:
+            claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
+        except StoreError as error:
+            self.failures.add(error, self.successes)
+            raise
+        self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
 
@@ -255,7 +262,8 @@ class NodeStore:
         assert self._made is not None, "a claim has opened the store"
         try:
             await commit(self._made, write, self._patience, first)
-        except StoreError:
+        except StoreError as error:
+            self.failures.add(error, self.successes)
             self._counts["state_fenced"] += 1
             raise
         self._counts["state_saves"] += 1
@@ -275,6 +283,11 @@ class NodeStore:
         """Return the store, to read the items of a claimed row; see `with_items`."""
         assert self._made is not None, "a claim has opened the store"
         return with_items(self._made)
+
+    @property
+    def successes(self) -> int:
+        """The number of claims and saves that have succeeded."""
+        return self._counts["state_claims"] + self._counts["state_saves"]
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""

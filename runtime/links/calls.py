@@ -114,6 +114,7 @@ class Call(asyncio.Future[Any]):
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the caller."""
         if not self.done():
+            self.route.kind.count_error(error)
             self.set_exception(error)
             self.exception()  # avoids "exception was never retrieved" for an abandoned call
 
@@ -137,6 +138,7 @@ class StreamCall(Call):
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the stream's consumer."""
         if (stream := self.stream()) is not None:
+            self.route.kind.count_error(error)
             stream.fail(error)
 
     def reader(self) -> Reader | None:

@@ -40,6 +40,7 @@ from ..config import NodeConfig
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
+from ..reports.reports import Reports
 from ..routing.router import Router
 from ..shared.shared import Shared
 from ..stores import Store
@@ -186,6 +187,7 @@ class Node(SharedAccess, TaskMethods):
 
     def _renew(self) -> None:
         """Reset this object to a new, unstarted node with the same settings."""
+        self._reports.stop()
         if self._state == "inherited":
             self._store = reopened(self._given_store, self._options)
         self._options = renewed(self._options)
@@ -221,7 +223,11 @@ class Node(SharedAccess, TaskMethods):
         )
         self._membership = self._cluster_events.membership
         self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
-        self._control = Control(self, host, parts.lifecycle, self._trust, self._membership, config)
+        self._reports = Reports(
+            self, host, parts.lifecycle, parts.store, parts.system, self._membership, self._watchdog.longest_stall
+        )
+        self._watchdog.on_beat = self._reports.mark
+        self._control = Control(self, host, self._reports, self._trust, self._membership, config)
 
     # ---- starting and leaving --------------------------------------------------------------------
 

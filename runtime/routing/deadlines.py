@@ -146,7 +146,8 @@ class Deadlines:
                 if left <= 0:
                     tell_load.late(now)
             if left <= 0:
-                accepted.set_exception(not_taken(route, message, self._node_id))
+                accepted.set_exception(error := not_taken(route, message, self._node_id))
+                route.kind.count_error(error)
         if new:
             for accepted, (_, _, route, _) in self._tellers.items():
                 if route in new and route.tell_load is not None and not accepted.done():

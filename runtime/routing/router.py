@@ -136,7 +136,7 @@ class Router:
                 try:
                     value = cell.run_now(envelope, now)
                 except (Exception, asyncio.CancelledError) as error:
-                    return self._failed(error)
+                    return self._failed(route, error)
                 if value is not NOT_NOW and value is not SUSPENDED:
                     if monotonic() >= self.gate.until_monotonic:
                         return self._answered_late(route, message, number, deadline, value)
@@ -177,10 +177,10 @@ class Router:
             self.deadlines.watch()
         return call
 
-    def _failed(self, error: BaseException) -> Call:
+    def _failed(self, route: Route, error: BaseException) -> Call:
         """Return an already failed call. Raising the error here would keep the handler's frames alive."""
         call = Call(loop=self.loop)
-        call.number = 0
+        call.number, call.route = 0, route
         call.fail(self.localize(error))
         return call
 
@@ -216,7 +216,7 @@ class Router:
         try:
             value = cell.run_now(envelope, now)
         except (Exception, asyncio.CancelledError) as error:
-            return self._failed(error)
+            return self._failed(route, error)
         if value is NOT_NOW:
             return None
         if value is SUSPENDED:
@@ -584,6 +584,7 @@ class Router:
             route = self.routes.to(ref._type_name, ref._key, ref._node)
         except CallError as error:
             error.method = message.name
+            self.host.kinds.named(ref._type_name).count_error(error)
             raise
         ref._route = route
         return route

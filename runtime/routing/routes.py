@@ -232,6 +232,7 @@ class Routes:
     def _refuse(self, parcel: Parcel, error: BaseException) -> None:
         if parcel.taken is not None and not parcel.taken.done():
             parcel.taken.set_exception(error)
+            self.host.kinds.named(parcel.message.class_name).count_error(error)
         if parcel.number and (call := self._calls.pop(parcel.number, None)) is not None:
             call.fail(error)
 
@@ -452,7 +453,9 @@ class Routes:
             route.tell_load = None
         elif not tell_load.admits(limit, now):
             self.refused += 1
-            raise no_room_in_time(route, parcel.message, tell_load, limit, self._node_id)
+            error = no_room_in_time(route, parcel.message, tell_load, limit, self._node_id)
+            route.kind.count_error(error)
+            raise error
         else:
             tell_load.count_teller(parcel.taken)
 

@@ -38,6 +38,7 @@ from ...discovery.threads import LoopThread, TickThread
 from ...security import authority
 from ..config import PROFILES
 from ..logs.setup import set_up_logs
+from ..reports import observer, reporter
 from ..shared import catalog
 from ..stores import sqlite
 from ..tasks import engine
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
     from .world import World
 
 PATCHED_PREFIX = "ringcast."
-LAZY_MODULES = (archive, authority, engine, membership, sqlite)
+LAZY_MODULES = (archive, authority, engine, membership, observer, reporter, sqlite)
 """Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
 UNPATCHED_PREFIXES = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")

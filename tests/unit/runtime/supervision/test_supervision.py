@@ -41,7 +41,7 @@ from ringcast import (
 )
 from ringcast.actors.supervision import Strategy
 from ringcast.actors.supervisor import specs_of
-from ringcast.runtime.node.control import _describe_cell  # pyright: ignore[reportPrivateUsage]
+from ringcast.runtime.reports.rows import describe_cell
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, new_cluster, raised
 
 FAST = Backoff(first=0.01, limit=0.02, jitter=0)
@@ -357,15 +357,15 @@ async def test_the_root_retries_for_ever_and_shows_it() -> None:
         part = await here.node.spawn(props(Part, "p"), name="p")
         await eventually(lambda: gates.seen.count("start p") > 6)
         (cell,) = here.node._host.cells()  # pyright: ignore[reportPrivateUsage]
-        shown = _describe_cell(cell, cast(Any, cell.host.lifecycle))
+        shown = describe_cell(cell, cast(Any, cell.host.lifecycle))
         assert shown["state"] == "failing"
         assert shown["supervisor"] == "root"
         assert shown["restarts"] > 3
         broken.clear()
         await eventually(lambda: cell.actor is not None)
         assert await part.get() == 0
-        assert _describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "failing"
-        await eventually(lambda: _describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "active")
+        assert describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "failing"
+        await eventually(lambda: describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "active")
 
 
 async def test_an_ordinary_parent_that_fails_for_its_children_ends_them(quick: Place) -> None:
@@ -611,9 +611,9 @@ async def test_a_child_is_left_running_when_the_node_of_its_parent_is_lost() -> 
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
         (cell,) = [cell for cell in b._host.cells() if cell.spawn_state is not None]  # pyright: ignore[reportPrivateUsage]
-        assert _describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"] == "root"
+        assert describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"] == "root"
         assert await parent.hire("c") == child
-        assert str(_describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"]).endswith(f"Placer[{key}]")
+        assert str(describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"]).endswith(f"Placer[{key}]")
         gates.seen.clear()
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
