@@ -5,13 +5,32 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Generic, Literal, NoReturn, Self, TypeAlias, TypeVar, cast, get_args, overload
+from types import NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NoReturn,
+    Self,
+    TypeAlias,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    is_typeddict,
+    overload,
+)
 
 from .shared import SharedAccess, checked_name
 
 T = TypeVar("T")
 
 WhenFull: TypeAlias = Literal["drop", "wait", "end"]
+
+TOPIC_DOOR = "ringcast:Topic"
+"""The name of the built-in actor class that clients call to use a topic."""
 
 
 class Inbox(ABC, Generic[T]):
@@ -54,6 +73,12 @@ class Topic(ABC, Generic[T]):
     def __init__(self, name: str, of: Any, keep: float | None) -> None:
         """Describe the topic; this sends nothing."""
         self.name, self.type, self.keep = name, of, keep
+        self._classes = _classes_of(of)
+
+    def _wrong_type(self, message: object) -> TypeError:
+        """Return the error for a message that is no instance of `_classes`."""
+        wanted = " or ".join(cls.__qualname__ for cls in self._classes)
+        return TypeError(f"topic {self.name!r} carries {wanted}, not {type(message).__qualname__}")
 
     @abstractmethod
     async def publish(self, message: T, *, key: Any = None) -> None:
@@ -99,6 +124,24 @@ class Topic(ABC, Generic[T]):
     def __repr__(self) -> str:
         """Show the name and the type."""
         return f"<Topic {self.name!r} of {getattr(self.type, '__name__', self.type)}>"
+
+
+def _classes_of(annotation: Any) -> tuple[type[Any], ...]:
+    """Return the classes whose instances fit an annotation. The items of containers are not checked."""
+    origin, parts = get_origin(annotation), get_args(annotation)
+    if origin in (Union, UnionType, Annotated):
+        return tuple(cls for part in (parts[:1] if origin is Annotated else parts) for cls in _classes_of(part))
+    if origin is Literal:
+        return tuple(dict.fromkeys(part.__class__ for part in parts))
+    for alias in ("__supertype__", "__value__"):  # of a NewType, and of a `type` statement
+        if hasattr(annotation, alias):
+            return _classes_of(getattr(annotation, alias))
+    cls: Any = NoneType if annotation is None else origin or annotation
+    if not isinstance(cls, type):
+        raise TypeError(f"a topic takes the type of its messages, such as Payment or dict, not {annotation!r:.100}")
+    if annotation is Any or getattr(cls, "_is_protocol", False):
+        return (object,)
+    return (dict,) if is_typeddict(cls) else (float, int) if cls is float else (cls,)
 
 
 class TopicAccess(SharedAccess):

@@ -9,13 +9,28 @@ import functools
 import importlib
 from typing import Any
 
-ACTORS: dict[str, str] = {}
+ACTORS: dict[str, str] = {
+    "ringcast:Fences": "locks:Fences",
+    "ringcast:Limiters": "limiters:LimiterOwner",
+    "ringcast:Locks": "locks:LockOwner",
+    "ringcast:Topic": "topic_door:TopicDoor",
+    "ringcast:Topics": "topics:TopicOwner",
+}
 """Built-in actor classes by their ``name=``, which starts with ``ringcast:``. Stored rows depend on it."""
 
-SERVICES: dict[str, str] = {}
+SERVICES: dict[str, str] = {
+    "limiters": "limiters:Limiters",
+    "locks": "locks:Locks",
+    "topics": "topics:Topics",
+}
 """Subclasses of `Service` by their `name`."""
 
-HANDLES: dict[str, str] = {}
+HANDLES: dict[str, str] = {
+    "limiter": "limiters:Limiter",
+    "semaphore": "locks:Semaphore",
+    "subscriptions": "subscriptions:Subscriptions",
+    "topic": "topics:open_topic",
+}
 """What `SharedAccess._open` creates. Each is called with the node's `Shared` and the caller's arguments.
 
 ``kept_topic`` is called with the name, type and `keep` of a topic, and returns a `Topic`.

@@ -1,0 +1,152 @@
+"""Rate limiters: lets a node's tasks enter in order, from the shares that `limiter_rules` hands out."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import OrderedDict
+from time import monotonic
+from typing import Any
+
+from ..flow.wakeup import Signal
+from .limiter_rules import Allowance, LimiterRules, LimiterSeat
+from .owner import RETRY, OwnedService, Owner, shard_of
+from .shared import Shared
+
+HOLD, HOLD_SECONDS_MAX = 0.02, 0.1
+"""A node returns the rest of a share after this fraction of the period, and after these seconds at the latest."""
+
+
+class LimiterOwner(Owner[LimiterRules], name="ringcast:Limiters"):
+    """The owner of one shard of limiters."""
+
+    def __init__(self) -> None:
+        """Start the roll call."""
+        super().__init__(Limiters, LimiterRules)
+
+
+class Entrance:
+    """The tasks of one node that wait for one limiter."""
+
+    def __init__(self, limiters: Limiters, name: str) -> None:
+        """Register with the node's seat."""
+        self._limiters, self._name = limiters, name
+        self.line = limiters.line(shard_of(name))
+        self.allowance = self.line.seat.allowances[name] = Allowance(self._answered)
+        self.limit, self.period = 1, 1.0
+        self.waiters: OrderedDict[Signal, None] = OrderedDict()
+        self._trying_once: dict[Signal, None] = {}
+        self._errors: dict[Signal, BaseException] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def enter(self, end: float, tries_once: bool) -> bool:
+        """Take an entry, after the tasks that came earlier. Return False at the monotonic time `end`."""
+        allowance, me = self.allowance, Signal()
+        self.waiters[me] = None
+        if tries_once:
+            self._trying_once[me] = None
+        try:
+            while me not in self._errors:
+                is_first = next(iter(self.waiters)) is me
+                if is_first and not allowance.left:
+                    self.line.seat.want(self._name, self.limit, self.period, len(self.waiters))
+                    self.line.flush()
+                if is_first and allowance.left and self._limiters.host.gate.is_open:
+                    allowance.left -= 1
+                    return True
+                if monotonic() >= end or (tries_once and allowance.is_full):
+                    return False
+                if me not in self._errors:
+                    await me.wait(min(end, monotonic() + RETRY) if is_first and allowance.left else end)
+            raise self._errors[me]
+        finally:
+            del self.waiters[me]
+            self._trying_once.pop(me, None)
+            self._errors.pop(me, None)
+            self._wake_first()
+
+    def fail(self, error: BaseException) -> None:
+        """Raise `error` in all waiting tasks."""
+        for waiter in self.waiters:
+            self._errors[waiter] = error
+            waiter()
+
+    def _wake_first(self) -> None:
+        if self.waiters:
+            next(iter(self.waiters))()
+
+    def _answered(self) -> None:
+        if self.allowance.is_full:
+            for waiter in self._trying_once:
+                waiter()
+        else:
+            self._wake_first()
+            self._hold()
+
+    def _hold(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        seconds = min(max(self.period * HOLD, 0.001), HOLD_SECONDS_MAX) if self.waiters else 0.0
+        self._timer = self._limiters.host.loop.call_later(seconds, self._give_back)
+
+    def _give_back(self) -> None:
+        if self.allowance.request is not None:
+            return
+        if self.waiters:
+            self._hold()
+            return
+        self.line.seat.give_back(self._name)
+        del self.line.seat.allowances[self._name], self._limiters.entrances[self._name]
+        self.line.flush()
+
+
+class Limiters(OwnedService[LimiterSeat]):
+    """The limiters that one node uses."""
+
+    name = "limiters"
+    owner_class = "ringcast:Limiters"
+
+    def __init__(self, shared: Shared) -> None:
+        """Start with no limiters."""
+        super().__init__(shared, LimiterSeat)
+        self.entrances: dict[str, Entrance] = {}
+
+    def fail(self, seat: LimiterSeat, error: BaseException) -> None:
+        """Fail the tasks that wait for the seat's limiters."""
+        for name in seat.allowances:
+            self.entrances[name].fail(error)
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return the limiters that tasks of this node are entering."""
+        return [
+            {"name": name, "limit": e.limit, "period": e.period, "waiting": len(e.waiters), "owner": e.line.owner}
+            for name, e in self.entrances.items()
+        ]
+
+
+class Limiter:
+    """The result of `Node.limiter`."""
+
+    def __init__(self, shared: Shared, name: str, limit: int, period: float, timeout: float | None) -> None:
+        """Describe the limiter; this sends nothing."""
+        self._shared, self._name, self._limit, self._period, self._timeout = shared, name, limit, period, timeout
+        self._what = f"limiter {name!r} ({limit} in {period:g} s)"
+
+    def __repr__(self) -> str:
+        """Show the name and the rate."""
+        return f"<{self._what}>"
+
+    async def __aenter__(self) -> None:
+        """Wait for an entry."""
+        self._shared.require_member(self._what)
+        limiters, timeout = self._shared.service(Limiters), self._timeout
+        entrance = limiters.entrances.get(self._name)
+        if entrance is None:
+            entrance = limiters.entrances[self._name] = Entrance(limiters, self._name)
+        entrance.limit, entrance.period = self._limit, self._period
+        end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
+        if not await entrance.enter(end, timeout == 0):
+            raise TimeoutError(f"{self._what} had no entry free within {timeout} s")
+
+    async def __aexit__(self, *error: object) -> None:
+        """Do nothing: an entry counts from when it began."""

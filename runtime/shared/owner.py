@@ -1,0 +1,275 @@
+"""Runs the protocol of `roll_call` between a keyed actor, the `Owner`, and each member's `Line` to it.
+
+Names are hashed into `SHARDS` shards with one owner each. A new name therefore costs no roll call and leaves nothing
+behind. A member sends its requests with an ask, whose reply carries its notices. Other notices, and the roll call, are
+node calls made outside the owner's turns, so no handler waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import math
+import zlib
+from collections.abc import Callable, Coroutine
+from time import monotonic
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
+
+from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
+
+from ...actors.actor import Actor, actor_type
+from ..flow.wakeup import Signal
+from .catalog import built_in_class
+from .roll_call import Rules, Seat
+from .shared import Service, Shared, cell_of, shared_of
+
+if TYPE_CHECKING:
+    from ...actors.ref import ActorRef
+    from ...discovery.member import View
+
+R = TypeVar("R", bound=Rules)
+S = TypeVar("S", bound=Seat)
+
+SHARDS = 16
+"""The number of owners for each kind of object. All members must agree on it."""
+
+RETRY = 0.1
+"""Seconds before a failed call is repeated."""
+
+
+def shard_of(name: str) -> int:
+    """Return the key of the owner of a name."""
+    return zlib.crc32(name.encode()) % SHARDS
+
+
+class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
+    """The owner of one shard. Its key is the shard's number."""
+
+    def __init__(self, service: type[OwnedService[Any]], rules: Callable[[int], R]) -> None:
+        """Start the roll call."""
+        self._cell, self._shared = cell_of(self), shared_of(self)
+        self._service = self._shared.service(service)
+        self._rules = rules(self.context.epoch)
+        self._members: dict[str, int] = {}
+        self._view_number = 0
+        self._tasks: dict[object, asyncio.Task[None]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = math.inf
+        self._service.owners[self._cell.key] = self
+        self._follow_view()
+
+    async def on_stop(self, reason: str) -> None:
+        """Stop sending."""
+        if self._service.owners.get(self._cell.key) is self:
+            del self._service.owners[self._cell.key]
+        for task in self._tasks.values():
+            task.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def exchange(self, node: str, run: int, view_number: int, packet: list[Any]) -> list[Any] | None:
+        """Take a member's requests and return its notices, or None if it has to ask again."""
+        rules = self._rules
+        # Under the member's newer view the shard may have another owner, which only the member's retry activates.
+        if view_number > self._view_number or not rules.receive(node, run, packet, monotonic()):
+            return None
+        rules.notified.pop(node, None)
+        self._act()
+        return rules.channels[node].packet(rules.epoch)
+
+    def _follow_view(self) -> None:
+        number = self._cell.host.view_number
+        if self._cell.retiring is not None or number < self._rules.epoch >> 32:
+            return  # an activation can begin just before the event loop has installed its view
+        members = {member.id: member.incarnation for member in self._shared.members}
+        for node, run in self._members.items():
+            if members.get(node) != run and (task := self._tasks.pop((node, run), None)) is not None:
+                task.cancel()
+        self._members, self._view_number = members, number
+        self._rules.set_members(members, monotonic())
+        for member in self._rules.missing.items():
+            self._start(member, self._serve, *member)
+        self._act()
+
+    def _act(self) -> None:
+        """Carry out what the rules have decided."""
+        rules = self._rules
+        for node in rules.notified:
+            member = node, self._members[node]
+            self._start(member, self._serve, *member)
+        if rules.deadline < self._timer_due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_due = rules.deadline
+            self._timer = self._cell.host.loop.call_later(max(rules.deadline - monotonic(), 0.001), self._tick)
+
+    def _tick(self) -> None:
+        self._timer_due = math.inf
+        self._rules.tick(monotonic())
+        self._act()
+
+    def _start(self, job: object, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
+        """Run `work` in the background, unless the same job is running."""
+        if self._cell.retiring is None and (job not in self._tasks or self._tasks[job].done()):
+            self._tasks[job] = self._cell.host.background(work(*args))
+
+    async def _serve(self, node: str, run: int) -> None:
+        """Get a member's report and send it its notices. Only a view without the member ends the attempts."""
+        rules = self._rules
+        if node not in rules.channels:
+            answer = await self._call(node, run, "roll_call", rules.epoch)
+            rules.answered(node, run, answer, monotonic())
+            self._act()
+        while node in rules.notified:
+            del rules.notified[node]
+            reply = await self._call(node, run, "notify", rules.channels[node].packet(rules.epoch))
+            rules.receive(node, run, reply, monotonic())
+            self._act()
+
+    async def _call(self, node: str, run: int, verb: str, argument: object) -> Any:
+        while True:
+            with contextlib.suppress(RingcastError):
+                reply = await self._shared.call(node, type(self._service), verb, run, self._cell.key, argument)
+                if reply is not None:
+                    return reply
+            await asyncio.sleep(RETRY)
+
+
+class Line(Generic[S]):
+    """Sends a member's requests to the owner of one shard, with one ask under way at a time."""
+
+    def __init__(self, service: OwnedService[S], shard: int, seat: S) -> None:
+        """Start idle."""
+        self.seat = seat
+        self.changed = Signal()
+        """Fires when an ask has ended or notices have arrived."""
+        self._service = service
+        cls = built_in_class(service.owner_class)
+        self.ref = cast("ActorRef", service.shared.ref(cls, shard))
+        self._message = actor_type(cls).messages["exchange"]
+        self._is_asking = False
+        self._must_ask = False
+        self.retry: asyncio.TimerHandle | None = None
+        """The timer of the next attempt, while the owner is unavailable."""
+
+    def contact(self) -> None:
+        """Ask the owner even if there are no requests. This activates a new owner."""
+        self._must_ask = True
+        self.resume()
+
+    def resume(self) -> None:
+        """Send now, without waiting for a retry that is scheduled."""
+        if self.retry is not None:
+            self.retry.cancel()
+            self.retry = None
+        self.flush()
+
+    def flush(self) -> None:
+        """Send the seat's requests."""
+        seat, service = self.seat, self._service
+        host = service.host
+        if self._is_asking or self.retry or host.ended or not (seat.channel.unacknowledged or self._must_ask):
+            return
+        self._is_asking, self._must_ask = True, False
+        run = service.peers.incarnation
+        args = host.node_id, run, host.view_number, seat.channel.packet(seat.epoch)
+        try:  # in an empty context, because the ask does not belong to the caller's turn
+            call = contextvars.Context().run(service.shared.router.ask, self.ref, self._message, args, {})
+        except RingcastError as error:
+            self._ended(run, None, error)
+            return
+        if isinstance(call, tuple):
+            self._ended(run, call[0], None)
+            return
+
+        def done(call: asyncio.Future[Any]) -> None:
+            error = call.exception()
+            self._ended(run, call.result() if error is None else None, error)
+
+        call.add_done_callback(done)
+
+    def _ended(self, run: int, reply: list[Any] | None, error: BaseException | None) -> None:
+        service = self._service
+        host = service.host
+        is_taken = reply is not None and run == service.peers.incarnation and self.seat.receive(reply, monotonic())
+        self._is_asking = False
+        self.changed()
+        if is_taken:
+            self.flush()
+        elif host.ended is None:
+            self._must_ask = True  # the reply may have carried notices
+            self.retry = host.loop.call_later(RETRY, self.resume)
+            if error is not None and not isinstance(error, CallError):
+                service.fail(self.seat, error)
+            elif host.is_leaving and self.owner is None:
+                service.fail(self.seat, service.stopped(f"node {host.node_id} is the last to leave its cluster"))
+
+    @property
+    def owner(self) -> str | None:
+        """The id of the owner's node under the current view."""
+        kinds = self._service.host.kinds
+        return kinds.owner_or_none(kinds.named(self.ref._type_name), self.ref._key)
+
+
+class OwnedService(Service, Generic[S]):
+    """A service whose names have owners."""
+
+    owner_class: ClassVar[str]
+    """The wire name of its subclass of `Owner`."""
+
+    def __init__(self, shared: Shared, seat: Callable[[], S]) -> None:
+        """Start with no lines. `seat` creates the state for one shard."""
+        super().__init__(shared)
+        self.peers = shared.system.peers
+        self.owners: dict[int, Owner[Any]] = {}
+        self.lines: dict[int, Line[S]] = {}
+        self._seat = seat
+        self.verbs = {"roll_call": self._roll_call, "notify": self._notify}
+
+    def line(self, shard: int) -> Line[S]:
+        """Return the line to the owner of a shard."""
+        line = self.lines.get(shard)
+        if line is None:
+            line = self.lines[shard] = Line(self, shard, self._seat())
+        return line
+
+    async def _roll_call(self, run: int, shard: int, epoch: int) -> list[Any] | None:
+        return self.line(shard).seat.answer(epoch, monotonic()) if run == self.peers.incarnation else None
+
+    async def _notify(self, run: int, shard: int, packet: list[Any]) -> list[Any] | None:
+        line = self.line(shard)
+        seat = line.seat
+        if run != self.peers.incarnation or not seat.receive(packet, monotonic()):
+            return None
+        line.changed()
+        if line.retry is not None:
+            self.host.loop.call_soon(line.resume)
+        return seat.channel.packet(seat.epoch)  # carries the requests that the notices have caused
+
+    def view_changed(self, view: View) -> None:
+        """Pass the view to the owners here, and activate the new owners of the shards in use."""
+        for owner in list(self.owners.values()):
+            owner._follow_view()
+        for line in list(self.lines.values()):
+            if line.seat.is_in_use:
+                line.contact()
+
+    def fenced(self) -> None:
+        """Reset the seats."""
+        for line in self.lines.values():
+            line.seat.fenced()
+
+    def stop(self, why: str) -> None:
+        """Fail the waiting callers."""
+        for line in self.lines.values():
+            self.fail(line.seat, self.stopped(why))
+            line.changed()
+
+    def stopped(self, why: str) -> NodeStopped:
+        """Return the error for callers of a node that stops."""
+        return NodeStopped(why, certainty=NOT_SENT, node=self.host.node_id)
+
+    def fail(self, seat: S, error: BaseException) -> None:
+        """Raise `error` in the callers that wait for the seat's owner."""
+        raise NotImplementedError

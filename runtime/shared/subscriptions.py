@@ -1,0 +1,248 @@
+"""Actors' subscriptions to topics: a task for each moves messages from an inbox to the actor's mailbox.
+
+A subscription counts among its activation's timers: it keeps the actor from becoming idle, and ends with the
+activation. To follow the actor, its `Terms` are recorded where the next activation finds them:
+
+* For a durable actor, as a reminder that is always due, so that the actor's owner activates it without a message.
+* For any other spawned actor, in the notes of its row in the registry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from ringcast.errors import NOT_SENT, ActorStopped
+
+from ...actors.context import Timer
+from ...actors.messages import TIMEOUT_MAX
+from ...actors.naming import find_class, travels_by_value, wire_name
+from ...actors.topics import Inbox, Topic, WhenFull
+from ...actors.verbs import using
+from ..activation.context import open_transaction
+from ..activation.ownership import check_not_fenced
+from ..durable.durable_cell import DurableCell
+from ..durable.reminders import SUBSCRIPTION, Reminder
+from ..supervision.spawn_state import spawn_state_of
+from .shared import Shared
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..supervision.lifecycle import Lifecycle
+
+
+class Terms(NamedTuple):
+    """What is needed to subscribe again. It is stored as JSON, so fields may only be added, with defaults."""
+
+    topic: str
+    method: str
+    type_name: str | None
+    keep: float | None
+    buffer: int
+    when_full: WhenFull
+    cursor: str | None
+
+    @property
+    def text(self) -> str:
+        """The stored form."""
+        return json.dumps(self)
+
+    @classmethod
+    def parse(cls, text: str) -> Terms:
+        """Read the stored form."""
+        return cls(*json.loads(text)[: len(cls._fields)])
+
+
+class Subscription(Timer):
+    """One running subscription of an activation."""
+
+    def __init__(self, cell: Cell, topic: Topic[Any], terms: Terms, *, is_resumed: bool) -> None:
+        """Start to subscribe. One that `is_resumed` has no caller to fail, and tries until it succeeds."""
+        super().__init__(self._end)
+        self.cell, self.terms, self._topic, self._is_established = cell, terms, topic, is_resumed
+        self.reminder: str | None = None
+        """The name of the reminder that records it, without which it ends."""
+        self._ready = asyncio.Event()
+        self._error: BaseException | None = None
+        self._task = cell.host.background(self._run())
+        if cell.timers is None:
+            cell.timers = set()
+        cell.timers.add(self)
+
+    async def established(self) -> None:
+        """Wait until messages are sent to the actor."""
+        await self._ready.wait()
+        if self._error is not None:
+            raise self._error
+
+    def _end(self) -> None:
+        cell = self.cell
+        self._task.cancel()
+        if not self._ready.is_set():
+            what = f"{cell.name} stopped or unsubscribed while it subscribed to topic {self.terms.topic!r}"
+            self._error = self._error or ActorStopped(what, certainty=NOT_SENT, actor=cell.name)
+            self._ready.set()
+        if cell.timers is not None:
+            cell.timers.discard(self)
+        if isinstance(cell, DurableCell) and self.reminder is not None:
+            cell.reminders.succeeded(self.reminder)  # due at once for the next activation
+
+    async def _run(self) -> None:
+        cell, terms = self.cell, self.terms
+        for failures in itertools.count(1):
+            try:
+                inbox = self._topic.subscribe(buffer=terms.buffer, when_full=terms.when_full, cursor=terms.cursor)
+                async with inbox:
+                    self._is_established = True
+                    self._ready.set()
+                    await self._forward(inbox)
+                return
+            except Exception as error:
+                if not self._is_established:
+                    self._error = error
+                    self.cancel()
+                elif terms.keep is None and self._ready.is_set():  # when_full="end"
+                    cell.host.log.error("actor failed", actor=cell.name, topic=terms.topic, exc_info=error)
+                    cell.fail(error)
+                    return
+                else:
+                    what = "an actor's subscription failed, and is tried again"
+                    cell.host.log.warning(what, actor=cell.name, topic=terms.topic, error=str(error))
+                await self._back_off(failures)
+
+    async def _forward(self, inbox: Inbox[Any]) -> None:
+        cell, logged = self.cell, 0
+        message = cell.kind.actor.messages[self.terms.method]
+        async for value in inbox:
+            if inbox.missed > 2 * logged:
+                logged = inbox.missed
+                cell.host.log.warning("an actor has missed messages", actor=cell.name, topic=self.terms.topic, n=logged)
+            if self.reminder is not None and self._is_deleted():
+                self.cancel()
+                raise asyncio.CancelledError
+            if self.terms.keep is not None:
+                await self._ask(value)
+            elif (accepted := cell.accept_local((message, (value,), None, None, 0, math.inf, (), None))) is not None:
+                await asyncio.wait([accepted])
+
+    def _is_deleted(self) -> bool:
+        """Return whether `Context.delete_state` has removed the record."""
+        cell = cast(DurableCell, self.cell)
+        return cell.transaction is None and self.reminder not in cell.reminders.known
+
+    async def _ask(self, value: object) -> None:
+        """Repeat a message of a kept topic until the handler has returned."""
+        cell, terms = self.cell, self.terms
+        for failures in itertools.count(1):
+            try:
+                await getattr(using(cell.me, timeout=TIMEOUT_MAX), terms.method)(value)
+                return
+            except Exception as error:
+                what = "a topic's message failed, and is delivered again after a pause"
+                cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method, exc_info=error)
+                await self._back_off(failures)
+
+    async def _back_off(self, failures: int) -> None:
+        await asyncio.sleep(self.cell.kind.actor.options.supervision.backoff.delay(failures, self.cell.host.rng))
+
+
+class Subscriptions:
+    """Starts, records and ends the subscriptions of one activation."""
+
+    def __init__(self, shared: Shared, cell: Cell) -> None:
+        """Act for `cell`, which holds all the state."""
+        self._shared, self._cell = shared, cell
+
+    def _running(self, topic: str, method: str | None) -> list[Subscription]:
+        timers = self._cell.timers or ()
+        return [one for one in timers if isinstance(one, Subscription) and _matches(one.terms, topic, method)]
+
+    async def subscribe(
+        self, topic: Topic[Any], method: Callable[..., Any], buffer: int, when_full: WhenFull, cursor: str | None
+    ) -> None:
+        """See `Context.subscribe`."""
+        cell, name = self._cell, self._checked("subscribe", topic, method)
+        assert name is not None
+        topic.subscribe(buffer=buffer, when_full=when_full, cursor=cursor)  # validates the options
+        of = topic.type
+        type_name = wire_name(of) if isinstance(of, type) and not travels_by_value(of) else None
+        terms = Terms(topic.name, name, type_name, topic.keep, buffer, when_full, cursor)
+        subscription = next((one for one in self._running(topic.name, name) if one.terms == terms), None)
+        if subscription is None:
+            for replaced in self._running(topic.name, name):
+                replaced.cancel()
+            subscription = Subscription(cell, topic, terms, is_resumed=False)
+            if (transaction := open_transaction()) is not None:
+                transaction.keep(lambda: None, subscription.cancel)
+            try:
+                await subscription.established()
+            except BaseException:
+                subscription.cancel()
+                raise
+        else:
+            await subscription.established()
+        # `on_start` runs in every activation, so a spawned actor needs no record of what it subscribes to there.
+        is_starting = cell.current is not None and cell.current[0].name == "on_start"
+        if isinstance(cell, DurableCell):
+            subscription.reminder = SUBSCRIPTION + terms.text
+        if subscription.reminder is not None or not is_starting:
+            await self._record(topic.name, name, terms)
+
+    async def unsubscribe(self, topic: Topic[Any], method: Callable[..., Any] | None) -> None:
+        """See `Context.unsubscribe`."""
+        name = self._checked("unsubscribe", topic, method)
+        for subscription in self._running(topic.name, name):
+            subscription.cancel()  # after a rollback, the restored reminder resumes it
+        await self._record(topic.name, name, None)
+
+    def resume(self, text: str) -> None:
+        """Continue a recorded subscription, unless it is running."""
+        cell, terms = self._cell, Terms.parse(text)
+        if terms.method not in cell.kind.actor.messages:
+            what = "a subscription's handler is gone: define it again, or unsubscribe"
+            cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method)
+        elif not self._running(terms.topic, terms.method):
+            of = find_class(terms.type_name) if terms.type_name is not None else None
+            topic = self._shared.open("topic", terms.topic, of or object, terms.keep, False)
+            subscription = Subscription(cell, topic, terms, is_resumed=True)
+            subscription.reminder = SUBSCRIPTION + text if isinstance(cell, DurableCell) else None
+
+    def _checked(self, what: str, topic: object, method: Callable[..., Any] | None) -> str | None:
+        """Validate a call, and return the name of its handler."""
+        cell = self._cell
+        check_not_fenced(cell)
+        if not isinstance(topic, Topic):
+            raise TypeError(f"{what} takes the result of self.context.topic(…), not {topic!r:.100}")
+        if isinstance(cell, DurableCell):
+            cell._open(f"{what}()")
+        if method is None and what == "unsubscribe":
+            return None
+        message = cell.kind.actor.messages.get(getattr(method, "__name__", ""))
+        if message is None or message.streams or getattr(method, "__self__", None) is not cell.actor:
+            raise TypeError(f"{what} takes a message of the actor itself, such as self.paid, not {method!r}")
+        return message.name
+
+    async def _record(self, topic: str, method: str | None, terms: Terms | None) -> None:
+        """Replace the records for a topic and handler by `terms`."""
+        cell, added = self._cell, [] if terms is None else [terms.text]
+
+        def stays(text: str) -> bool:
+            return text in added or not _matches(Terms.parse(text), topic, method)
+
+        if isinstance(cell, DurableCell):
+            known = cell.reminders.known
+            for name in [one.name for one in known.values() if one.method == SUBSCRIPTION and not stays(one.args[0])]:
+                del known[name]
+            for text in added:
+                cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
+        elif (state := spawn_state_of(cell)) is not None:
+            state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
+            await cast("Lifecycle", cell.host.lifecycle).notes.write(state)
+
+
+def _matches(terms: Terms, topic: str, method: str | None) -> bool:
+    return terms.topic == topic and method in (None, terms.method)

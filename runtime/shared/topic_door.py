@@ -1,0 +1,146 @@
+"""`TopicDoor`: the actor through which clients use exposed topics.
+
+Every node has its own doors, keyed by the topic's name and a token that the client chooses. Clients call them like any
+exposed actor, so all limits for clients apply. `Guard` authorizes each message as ``<topic>.publish`` or
+``<topic>.subscribe``, by the last word of the handler's name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator
+from time import monotonic
+from typing import Any
+
+from ringcast.errors import NOT_SENT, CallError, CodecError
+
+from ...actors.actor import Actor
+from ...actors.messages import handler
+from ...actors.topics import TOPIC_DOOR, Inbox, Topic
+from ..clients.topics import not_exposed
+from ..flow.wakeup import Signal
+from .shared import cell_of, shared_of
+from .topic_publisher import BATCH_BYTES, OVERHEAD_BYTES
+from .topics import LiveInbox, LiveTopic, Topics
+
+HEARTBEAT = 1.0
+"""Seconds after which an idle subscription gets an empty batch."""
+
+BUFFER_MIN, BUFFER_MAX = 1000, 10_000
+"""Bounds of the messages that a node holds for one subscription of a client."""
+
+
+class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
+    """Publishes and subscribes for a client."""
+
+    def __init__(self) -> None:
+        """Start with nothing delivered."""
+        self._shared, self._cell = shared_of(self), cell_of(self)
+        self._name: str = self.context.key[0]
+        self._seal = self._shared.router.routes.incoming.seals.seal
+        self._confirmed = 0
+        self._changed = Signal()
+
+    @property
+    def _topic(self) -> Topic[Any]:
+        if self._name not in self._shared.exposed:
+            raise not_exposed(self._name)
+        topic: Topic[Any] = self._shared.exposed[self._name]
+        return topic
+
+    async def find_publish(self) -> str | None:
+        """Return the id of a node that exposes the topic, preferably this one, or None."""
+        shared = self._shared
+        me = shared.require_member("a topic")
+        unanswered: CallError | None = None
+        for member in sorted(shared.members, key=lambda member: member is not me):
+            try:
+                if await shared.call(member.id, Topics, "exposes", self._name):
+                    return member.id
+            except CallError as error:
+                unanswered, error.certainty = error, NOT_SENT
+        if unanswered is not None:
+            raise unanswered
+        return None
+
+    async def find_subscribe(self) -> str | None:
+        """Do the same as `find_publish`, under the right to subscribe."""
+        return await self.find_publish()
+
+    async def publish(self, message: Any, key: Any) -> None:
+        """Publish a client's message."""
+        await self._topic.publish(message, key=key)
+
+    async def confirm_subscribe(self, number: int) -> None:
+        """Note that the client has handled the message `number` of a kept topic."""
+        self._confirmed = max(self._confirmed, number)
+        self._changed()
+
+    @handler(read_only=True)
+    async def subscribe(self, buffer: int, cursor: str | None) -> AsyncGenerator[list[Any], None]:
+        """Yield the publishers' positions and streams, and then batches until this node leaves.
+
+        A batch has the packed messages, the number newly missed, the changed positions (None if they are further than
+        the batch), and the number to confirm (0 if the topic is not kept).
+        """
+        topic, buffer = self._topic, min(max(int(buffer), BUFFER_MIN), BUFFER_MAX)
+        if isinstance(topic, LiveTopic) and cursor is None:
+            batches = self._live(LiveInbox(topic, buffer, "drop", needs_streams=True))
+        else:
+            batches = self._kept(topic.subscribe(cursor=cursor))
+        async with contextlib.aclosing(batches):
+            async for batch in batches:
+                yield batch
+                if self._cell.retiring is not None:
+                    return
+
+    async def _live(self, inbox: LiveInbox[Any]) -> AsyncGenerator[list[Any], None]:
+        async with inbox:
+            told, missed = dict(inbox.hub.positions), 0
+            yield [told, inbox.hub.publishing]
+            while inbox.is_open:
+                if not inbox.packed:
+                    inbox.is_slow = False
+                    await inbox.arrived.wait(monotonic() + HEARTBEAT)
+                messages, changed = self._resealed(inbox), None
+                if not inbox.packed:
+                    changed = {stream: at for stream, at in inbox.hub.positions.items() if told.get(stream) != at}
+                    told = dict(inbox.hub.positions)
+                newly_missed, missed = inbox.missed - missed, inbox.missed
+                yield [messages, newly_missed, changed, 0]
+
+    def _resealed(self, inbox: LiveInbox[Any]) -> list[bytes]:
+        """Take a batch and pack it anew, because members' messages may hold pickles and tracebacks."""
+        messages: list[bytes] = []
+        size = 0
+        while inbox.packed and size < BATCH_BYTES:
+            packed = inbox.packed.popleft()
+            size += len(packed) + OVERHEAD_BYTES
+            try:
+                message = self._cell.host.codec.unpack(packed)
+                if not isinstance(message, inbox.topic._classes):
+                    raise inbox.topic._wrong_type(message)
+                messages.append(self._seal(message))
+            except (CodecError, TypeError) as error:
+                inbox.skip(error)
+        return messages
+
+    async def _kept(self, inbox: Inbox[Any]) -> AsyncGenerator[list[Any], None]:
+        async def following(number: int) -> Any:
+            while self._confirmed < number:
+                await self._changed.wait()
+            return await anext(inbox)
+
+        async with inbox:
+            yield [{}, []]
+            number = missed = 0
+            while True:
+                reading = self._cell.host.background(following(number))
+                try:
+                    while not (await asyncio.wait([reading], timeout=HEARTBEAT))[0]:
+                        yield [[], 0, None, 0]
+                finally:
+                    reading.cancel()
+                number, newly_missed, missed = number + 1, inbox.missed - missed, inbox.missed
+                yield [[self._seal(reading.result())], newly_missed, {}, number]

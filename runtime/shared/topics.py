@@ -1,0 +1,304 @@
+"""Topics whose messages are not stored: the handle, its inboxes, and the node's service that connects them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from functools import partial
+from itertools import accumulate, pairwise
+from time import monotonic
+from typing import Any, TypeVar, cast
+
+from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
+
+from ...actors.topics import Inbox, Topic, WhenFull
+from ...actors.turn import DEADLINE, running_turn
+from ..activation.context import open_transaction
+from ..activation.ownership import check_not_fenced
+from ..flow.inbox import BufferedInbox, let_readers_run, room_in
+from .owner import OwnedService, Owner, shard_of
+from .shared import Shared
+from .topic_hub import Hub
+from .topic_publisher import BATCH_BYTES, Publisher
+from .topic_rules import TopicRules, TopicSeat
+
+T = TypeVar("T")
+
+IDLE = 60.0
+"""Seconds without a message after which a node stops following the subscribers of a topic."""
+
+FLUSH = 5.0
+"""Seconds for which a leaving node waits for a subscribing node to acknowledge its messages."""
+
+
+class TopicOwner(Owner[TopicRules], name="ringcast:Topics"):
+    """The owner of one shard of topics."""
+
+    def __init__(self) -> None:
+        """Start the roll call."""
+        super().__init__(Topics, TopicRules)
+
+
+class Topics(OwnedService[TopicSeat]):
+    """The topics to which one node publishes or subscribes."""
+
+    name = "topics"
+    owner_class = "ringcast:Topics"
+
+    def __init__(self, shared: Shared) -> None:
+        """Start with no topics."""
+        super().__init__(shared, TopicSeat)
+        self.publishers: dict[str, Publisher] = {}
+        self.hubs: dict[str, Hub] = {}
+        self._streams = 0
+        self.verbs = {**self.verbs, "deliver": self.deliver, "exposes": self._exposes}
+
+    async def _exposes(self, name: str) -> bool:
+        return name in self.shared.exposed and not self.host.is_leaving
+
+    # ---- publishing ------------------------------------------------------------------------------
+
+    def try_publish(self, name: str, packed: bytes) -> bool:
+        """Send a message if there is certainly no reason to wait."""
+        publisher, hub = self.publishers.get(name), self.hubs.get(name)
+        if (
+            publisher is None
+            or publisher.may_wait
+            or publisher.burst_bytes + len(packed) > BATCH_BYTES
+            or monotonic() >= self.host.gate.until_monotonic
+            or (hub is not None and room_in(hub.inboxes) <= 0)
+        ):
+            return False
+        publisher.send(packed)
+        if hub is not None:
+            hub.put(publisher.stream, publisher.position, (packed,))
+        return True
+
+    async def publish(self, name: str, packed: bytes, deadline: float = math.inf) -> None:
+        """Send a message, after waiting for the subscribers, the lease and room until the monotonic `deadline`."""
+        end = min(deadline, monotonic() + self.shared.router.ask_timeout)
+        while True:
+            await self.host.lease_watch.permit()
+            self.shared.require_member(f"topic {name!r}")
+            publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
+            until, changed = publisher.blocked_until(), publisher.changed
+            if hub is not None and not hub.has_room:
+                until, changed = math.inf, hub.changed
+            if publisher.error is not None:
+                raise publisher.error.with_traceback(None)
+            if min(until, end) > monotonic():
+                await changed.wait(min(until, end))
+            elif until == math.inf:
+                raise self._full(name) if publisher.has_copy else self._unanswered(name)
+            elif hub is not None and room_in(hub.inboxes) <= 0:
+                await let_readers_run(hub.inboxes)
+            else:
+                break
+        publisher.send(packed)
+        if hub is not None:
+            hub.put(publisher.stream, publisher.position, (packed,))
+        if publisher.burst_bytes > BATCH_BYTES:
+            publisher.burst_bytes = 0
+            await asyncio.sleep(0)
+
+    def _full(self, name: str) -> MailboxFull:
+        what = f'a subscriber of topic {name!r} with when_full="wait" had no room in time: publish again later'
+        return MailboxFull(what, certainty=NOT_SENT, node=self.host.node_id)
+
+    def _unanswered(self, name: str) -> CallTimeout:
+        what = f"topic {name!r}: its owner, or a member that the owner waits for, has not answered in time; try again"
+        return CallTimeout(what, certainty=NOT_SENT, node=self.line(shard_of(name)).owner)
+
+    def _begin_stream(self, name: str) -> Publisher:
+        self._streams += 1
+        stream = f"{self.host.node_id}/{self.peers.incarnation:x}/{self._streams}"
+        publisher = self.publishers[name] = Publisher(
+            self.host, name, stream, lambda node, *batch: self.shared.call(node, Topics, "deliver", *batch)
+        )
+        line = self.line(shard_of(name))
+        line.seat.publish(name, publisher)
+        line.flush()
+        self.host.background(self._retire_when_idle(publisher))
+        return publisher
+
+    async def _retire_when_idle(self, publisher: Publisher) -> None:
+        position = -1
+        while position != publisher.position or not publisher.is_flushed or publisher.blocked_until() == math.inf:
+            position = publisher.position
+            await asyncio.sleep(IDLE)
+        del self.publishers[publisher.name]
+        publisher.set_subscribers({})
+        line = self.line(shard_of(publisher.name))
+        line.seat.retire(publisher.name)
+        line.flush()
+
+    # ---- subscribing -----------------------------------------------------------------------------
+
+    async def deliver(self, name: str, stream: str, origin: int, first: int, lengths: list[int], data: bytes) -> bool:
+        """Take a batch from a publishing node; see `Hub.receive`."""
+        if (hub := self.hubs.get(name)) is None:
+            return True
+        messages = [data[start:end] for start, end in pairwise(accumulate(lengths, initial=0))]
+        return await hub.receive(stream, origin, first, messages)
+
+    async def attach(self, inbox: BufferedInbox[Any], *, needs_streams: bool) -> Hub:
+        """Add an inbox once all publishers know this node. `needs_streams` also refreshes `Hub.publishing`."""
+        name = inbox.topic.name
+        hub = self.hubs.setdefault(name, Hub())
+        hub.entered += 1
+        if inbox.when_full == "wait":
+            hub.blocking[inbox] = None
+            inbox.on_room = hub.changed
+        self._announce(name, hub, is_forced=needs_streams or not hub.requested)
+        number, end = hub.requested, monotonic() + self.shared.router.ask_timeout
+        while hub.confirmed < number or self.host.ended:
+            if hub.error is not None or monotonic() >= end:
+                raise hub.error or self._unanswered(name)
+            await hub.changed.wait(end)
+        hub.inboxes[inbox] = None
+        return hub
+
+    def detach(self, inbox: BufferedInbox[Any]) -> None:
+        """Undo `attach`, whether or not it has succeeded."""
+        name = inbox.topic.name
+        hub = self.hubs[name]
+        hub.entered -= 1
+        hub.inboxes.pop(inbox, None)
+        hub.blocking.pop(inbox, None)
+        hub.changed()
+        self._announce(name, hub, is_forced=False)
+
+    def _announce(self, name: str, hub: Hub, *, is_forced: bool) -> None:
+        line = self.line(shard_of(name))
+        window = min((min(inbox.buffer, 1 << 32) for inbox in hub.blocking), default=0)
+        if not hub.entered:
+            del self.hubs[name]
+            line.seat.unsubscribe(name)
+        elif is_forced or window != hub.window:
+            hub.window = window
+            line.seat.subscribe(name, hub)
+        line.flush()
+
+    # ---- the node --------------------------------------------------------------------------------
+
+    def fenced(self) -> None:
+        """Make publishers wait for a new copy of the subscribers, which may have changed without this node."""
+        super().fenced()
+        for publisher in self.publishers.values():
+            publisher.rejoined_at, publisher.has_copy, publisher.may_wait = publisher.position, False, True
+
+    async def leave(self) -> None:
+        """Send what has been published."""
+        end = monotonic() + FLUSH
+        for publisher in list(self.publishers.values()):
+            while not publisher.is_flushed and monotonic() < end:
+                await publisher.changed.wait(end)
+
+    def stop(self, why: str) -> None:
+        """End all subscriptions."""
+        super().stop(why)
+        self.publishers.clear()
+        for hub in list(self.hubs.values()):
+            for inbox in list(hub.inboxes):
+                inbox.end()
+
+    def fail(self, seat: TopicSeat, error: BaseException) -> None:
+        """Fail the publishers that have no copy of the subscribers, and the unconfirmed subscriptions."""
+        for publisher in (self.publishers[name] for name in seat.publishing if name in self.publishers):
+            if not publisher.has_copy:
+                publisher.error = error
+            publisher.changed()
+        for hub in (self.hubs[name] for name in seat.subscribing):
+            hub.error = error
+            hub.changed()
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return this node's counts for each topic that it uses."""
+        rows: list[dict[str, Any]] = []
+        for name in {**self.publishers, **self.hubs}:
+            publisher, hub = self.publishers.get(name), self.hubs.get(name) or Hub()
+            rows.append(
+                {
+                    "name": name,
+                    "published": publisher.position if publisher else 0,
+                    "received": hub.received,
+                    "subscribers": len(hub.inboxes),
+                    "buffered": sum(len(inbox.packed) for inbox in hub.inboxes),
+                    "missed": sum(inbox.missed for inbox in hub.inboxes),
+                }
+            )
+        return rows
+
+
+class LiveInbox(BufferedInbox[T]):
+    """An inbox on a node."""
+
+    def __init__(self, topic: LiveTopic[T], buffer: int, when_full: WhenFull, *, needs_streams: bool = False) -> None:
+        """Start unsubscribed."""
+        super().__init__(topic, buffer, when_full)
+        self._connect, self._needs_streams = topic.connect, needs_streams
+        self._topics: Topics | None = None
+
+    async def _attach(self) -> None:
+        self._topics = self._connect()
+        self._unpack = self._topics.host.codec.unpack
+        self.hub = await self._topics.attach(self, needs_streams=self._needs_streams)
+
+    def _detach(self) -> None:
+        if self._topics is not None:
+            self._topics.detach(self)
+
+
+class LiveTopic(Topic[T]):
+    """A topic that delivers to its current subscribers only."""
+
+    def __init__(self, shared: Shared, name: str, of: Any) -> None:
+        """Describe the topic; this sends nothing."""
+        super().__init__(name, of, None)
+        self._shared = shared
+        self._topics: Topics | None = None
+
+    def connect(self) -> Topics:
+        """Return the service of the node's current run."""
+        self._shared.require_member(f"topic {self.name!r}")
+        self._topics = self._shared.service(Topics)
+        return self._topics
+
+    async def publish(self, message: T, *, key: Any = None) -> None:
+        """Send a message. In a turn of a durable actor, it is sent when the turn has been saved."""
+        if not isinstance(message, self._classes):
+            raise self._wrong_type(message)
+        host = self._shared.host
+        try:
+            packed = host.codec.pack(message)
+        except CodecError:
+            raise host.codec.explain(message, "message") from None
+        turn, topics = running_turn(), self._topics
+        if turn is None and topics is not None and topics.try_publish(self.name, packed):
+            return
+        topics = self.connect()
+        if len(packed) > (most := topics.peers.config.max_message_bytes):
+            raise CodecError(f"topic {self.name!r}: {len(packed)} bytes exceed NodeConfig(max_message_bytes={most})")
+        deadline = math.inf
+        if turn is not None:
+            check_not_fenced(turn[0])
+            if (transaction := open_transaction()) is not None:
+                transaction.keep(partial(topics.publish, self.name, packed))
+                return
+            if turn[0].holds(turn[2]):  # a task that has outlived its turn has no deadline
+                deadline = turn[2][DEADLINE]
+        if not topics.try_publish(self.name, packed):
+            await topics.publish(self.name, packed, deadline)
+
+    def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
+        if cursor is not None:
+            raise ValueError(f"cursor={cursor!r} needs stored messages: use topic({self.name!r}, …, keep=seconds)")
+        return LiveInbox(self, buffer, when_full)
+
+
+def open_topic(shared: Shared, name: str, of: Any, keep: float | None, expose: bool) -> Topic[Any]:
+    """Create the result of `Node.topic`."""
+    topic = LiveTopic[Any](shared, name, of) if keep is None else shared.open("kept_topic", name, of, keep)
+    if expose:
+        shared.exposed[name] = topic
+    return cast("Topic[Any]", topic)
