@@ -180,7 +180,7 @@ def _check_body(cls: type[Actor]) -> None:
                 f"or private: `_{name}`"
             )
         is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
-        if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value):
+        if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value) and not _is_subscribed(cls, name):
             raise TypeError(f"{where} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
         if name in HOOKS and is_async:
             _check_hook(where, name, value)
@@ -190,6 +190,12 @@ def _check_body(cls: type[Actor]) -> None:
                 f"{where} is a plain function, which cannot be a message: make it `async def {name}`, "
                 f"private (`_{name}`), or a @staticmethod"
             )
+
+
+def _is_subscribed(cls: type[Actor], name: str) -> bool:
+    """Return whether a method of the class passes `name` to ``subscribe``, so that it is no misspelled hook."""
+    functions = (value for base in cls.__mro__ for value in vars(base).values() if inspect.isfunction(value))
+    return any({"subscribe", name} <= set(function.__code__.co_names) for function in functions)
 
 
 def _check_hook(where: str, name: str, function: Callable[..., Any]) -> None:

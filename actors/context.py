@@ -7,11 +7,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
 from .keys import ActorKey
+from .locks import LockAccess
 from .placement import Placement
 from .props import ActorT, Props
 from .reminders import At, Every
-from .shared import SharedAccess
 from .supervision import PERMANENT, Restart
+from .topics import Topic, TopicAccess, WhenFull
 
 if TYPE_CHECKING:
     import structlog
@@ -73,7 +74,7 @@ class ActivationProvider(Protocol):
         ...
 
 
-class Context(SharedAccess):
+class Context(LockAccess, TopicAccess):
     """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
     __slots__ = ("_provider",)
@@ -160,6 +161,33 @@ class Context(SharedAccess):
     async def watch(self, ref: object) -> None:
         """Watch an actor: this actor's `Actor.on_terminated` runs once when `ref` has ended permanently."""
         await self._activation.watch(ref)
+
+    async def subscribe(
+        self,
+        topic: Topic[A],
+        method: Callable[[A], object],
+        *,
+        buffer: int = 1000,
+        when_full: WhenFull = "drop",
+        cursor: str | None = None,
+    ) -> None:
+        """Have each message of a topic told to this actor: ``await context.subscribe(payments, self.paid)``.
+
+        The subscription follows a spawned or durable actor through restarts and moves. For any other actor it ends with
+        the activation. An actor with a subscription does not become idle. It is safe to subscribe twice.
+
+        On a kept topic, a message is delivered again, with backoff, until `method` returns. See `Topic.subscribe` for
+        the options. The buffer comes before the mailbox, and an overflow with ``when_full="end"`` fails the actor.
+
+        Raises:
+            TypeError: If `method` is not a message of this actor.
+            RuntimeError: If a durable actor calls this outside a turn or from a `read_only` handler.
+        """
+        await self._open("subscriptions", self._provider).subscribe(topic, method, buffer, when_full, cursor)
+
+    async def unsubscribe(self, topic: Topic[A], method: Callable[[A], object] | None = None) -> None:
+        """End this actor's subscriptions to a topic, or only that of `method`. Its mailbox is not emptied."""
+        await self._open("subscriptions", self._provider).unsubscribe(topic, method)
 
     def after(self, seconds: float, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
         """Send this actor one of its own messages after `seconds`: ``context.after(5, self.flush)``.

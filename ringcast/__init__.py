@@ -25,6 +25,7 @@ from .actors.supervision import (
     RestForOne,
 )
 from .actors.supervisor import ChildSpec, Supervisor
+from .actors.topics import Inbox, Topic
 from .actors.verbs import broadcast, submit, tell, using, watching
 from .discovery.member import (
     Event,
@@ -53,6 +54,7 @@ from .errors import (
     CodecError,
     ConfigError,
     HandshakeRefused,
+    LockLost,
     MailboxFull,
     NodeStopped,
     NotAllowed,
@@ -116,12 +118,14 @@ __all__ = [
     "Fatal",
     "HandshakeRefused",
     "Identity",
+    "Inbox",
     "Kept",
     "Labels",
     "LeaseLost",
     "LeaseRegained",
     "LeastLoaded",
     "Local",
+    "LockLost",
     "MailboxFull",
     "Member",
     "MemberJoined",
@@ -151,6 +155,7 @@ __all__ = [
     "Supervisor",
     "Tasks",
     "Timer",
+    "Topic",
     "Unreachable",
     "VersionConflict",
     "View",

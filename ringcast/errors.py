@@ -13,6 +13,7 @@ are kept when an error is pickled or sent to another node.
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
+    ├── LockLost                  a held lock was lost with the node's lease
     ├── NotAMessage               no such message on this actor class (also an AttributeError)
     ├── RemoteError               a handler's exception cannot be rebuilt in this process
     ├── CodecError                a value cannot be serialized or deserialized
@@ -150,6 +151,10 @@ class WorkerLost(CallError, BrokenExecutor):
 
 class NodeStopped(CallError):
     """The calling node has left its cluster or was never started."""
+
+
+class LockLost(RingcastError):
+    """A lock or a place of a semaphore was lost during its block, because the node lost its lease or left."""
 
 
 class NotAMessage(RingcastError, AttributeError):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from fnmatch import fnmatchcase
 
-__all__ = ["allows", "last_part"]
+__all__ = ["allows", "allows_names", "last_part"]
 
 _DIGEST = re.compile(r"@[0-9a-f]{16}$")
 """The suffix of the name of a class that is serialised by value."""
@@ -27,7 +27,11 @@ def last_part(class_name: str) -> str:
 
 def allows(pattern: str, class_name: str, method: str) -> bool:
     """Return whether a pattern allows a call; `class_name` is the wire name."""
-    names = (last_part(class_name), class_name)
+    return allows_names(pattern, (last_part(class_name), class_name), method)
+
+
+def allows_names(pattern: str, names: tuple[str, ...], method: str) -> bool:
+    """Return whether a pattern allows `method` of a class or topic that has any of these names."""
     of_class, dot, of_method = pattern.rpartition(".")
     if not dot or ":" in of_method:  # "*", "Cart*" and "shop.carts:*" match class and method together
         return any(fnmatchcase(f"{name}.{method}", pattern) for name in names)

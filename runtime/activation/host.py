@@ -344,7 +344,11 @@ class Host:
 
     def started(self, cell: Cell) -> None:
         """Report that a spawned actor has started. A supervisor is reported later, once its children have."""
-        if cell.spawn_state is not None and not cell.kind.supervises:
+        if cell.spawn_state is None:
+            return
+        for terms in cell.spawn_state.subscriptions:
+            self.shared.open("subscriptions", cell).resume(terms)
+        if not cell.kind.supervises:
             self.lifecycle.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:

@@ -50,6 +50,7 @@ class Transaction(Protocol):
 class SpawnState(Protocol):
     """The data that a spawned actor keeps across its restarts."""
 
+    subscriptions: tuple[str, ...]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     parent: ActorRef | None

@@ -23,6 +23,7 @@ from ...actors.keys import ActorKey, plain_key
 from ...actors.messages import Message
 from ...actors.props import ActorT
 from ...actors.ref import ActorRef
+from ...actors.topics import TopicAccess
 from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import Gate
@@ -56,7 +57,7 @@ HALF_FRAME = 10.0
 DEAD_LETTERS_KEPT = 100
 
 
-class Client:
+class Client(TopicAccess):
     """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
@@ -220,6 +221,11 @@ class Client:
     def node(self) -> str | None:
         """The id of the connected node, or None while disconnected."""
         return self._uplink.node
+
+    def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        from .topics import ClientTopic  # imported on first use
+
+        return ClientTopic[Any](self._router, lambda: self.node, *args)
 
     @overload
     def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT: ...

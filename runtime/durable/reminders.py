@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Reminders"]
 
+SUBSCRIPTION = "ringcast:subscription"
+"""The method of a reminder that records a subscription to a topic. It stays due, which keeps its actor active."""
+
 ALARM_MAX = 3600.0
 """The longest timer delay in seconds, because the wall clock may be adjusted meanwhile.
 
@@ -112,6 +115,10 @@ class Reminders:
             return
         for reminder in list(self.known.values()):
             if reminder.name in self.ticks or cell.retiring is not None or self._wait(reminder) > 0:
+                continue
+            if reminder.method == SUBSCRIPTION:
+                cell.host.shared.open("subscriptions", cell).resume(*reminder.args)
+                self._pauses[reminder.name] = monotonic() + ALARM_MAX
                 continue
             message = cell.kind.actor.messages.get(reminder.method)
             if message is None or message.options.read_only:

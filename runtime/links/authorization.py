@@ -25,9 +25,10 @@ from ringcast.logger import get_logger
 from ringcast.values import dataclass
 
 from ...actors.ref import display, unknown_messages
+from ...actors.topics import TOPIC_DOOR
 from ...discovery.partitions.groups import BUILT_IN
 from ...security.identity import NODE, Identity
-from ...security.patterns import last_part
+from ...security.patterns import allows_names, last_part
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
@@ -90,7 +91,10 @@ class Guard:
         Raises:
             NotAllowed: If either refuses it. The error names the rule.
         """
-        check_allowed(caller, class_name, method)
+        if class_name == TOPIC_DOOR:
+            key, method = _checked_topic(caller, key, method)
+        else:
+            check_allowed(caller, class_name, method)
         if self._authorize is None:
             return
         actor = ActorName(class_name, key)
@@ -132,6 +136,19 @@ def check_allowed(caller: Identity, class_name: str, method: str) -> None:
         raise NotAllowed(
             f"the credential of {caller.role} {caller.name} allows {patterns}; not {short_name(class_name)}.{method}"
         )
+
+
+def _checked_topic(caller: Identity, key: object, method: str) -> tuple[str, str]:
+    """Check a call to a topic's door against the caller's patterns; return the topic and the right needed."""
+    match key:
+        case (str() as topic, str()):
+            right = method.rpartition("_")[2]
+            if caller.allow is None or any(allows_names(pattern, (topic,), right) for pattern in caller.allow):
+                return topic, right
+            patterns = ", ".join(caller.allow) or "nothing"
+            raise NotAllowed(f"the credential of {caller.role} {caller.name} allows {patterns}; not {topic}.{right}")
+        case _:
+            raise NotAllowed(f"{key!r:.100} does not name a topic: use client.topic(…)")
 
 
 def short_name(class_name: str) -> str:
@@ -243,7 +260,9 @@ class LimitedFilter(HookFilter):
 
     def _check_message(self, class_name: str, key: Any, method: str, client: Identity | None = None) -> None:
         if class_name.startswith(BUILT_IN):
-            raise NotAllowed(f"{self._whose} is limited: it may not use locks, topics or other shared objects")
+            raise NotAllowed(
+                f"{self._credential_name} is limited: it may not use locks, topics or other shared objects"
+            )
         check_allowed(self._caller, class_name, method)
         super()._check_message(class_name, key, method, client)
 

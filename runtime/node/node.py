@@ -21,12 +21,13 @@ from ringcast.logger import get_logger
 
 from ...actors.actor import on_defined
 from ...actors.keys import ActorKey
+from ...actors.locks import LockAccess
 from ...actors.placement import Placement
 from ...actors.props import ActorT, Props, unsubscripted
 from ...actors.ref import require_ref
-from ...actors.shared import SharedAccess
 from ...actors.supervision import PERMANENT, Restart
 from ...actors.supervisor import SupervisorT
+from ...actors.topics import TopicAccess
 from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.address import split_address
 from ...discovery.forks import leave_to_parent, notify_after_fork
@@ -70,7 +71,7 @@ def _nothing() -> None:
     """Do nothing. Stands in for the unsubscribe callback until the node has started."""
 
 
-class Node(SharedAccess, TaskMethods):
+class Node(LockAccess, TopicAccess, TaskMethods):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from .children import Children
 
+SUBSCRIBED = "/topic "
+"""Marks subscriptions among `Notes.removed`, where nodes of release 0.1 preserve them."""
+
 WATCHING_MAX = 1000
 """The most watches that move with an actor to another node. This bounds the size of a row."""
 
@@ -42,6 +45,7 @@ class SpawnState:
         declared: The names of the children declared at the last start.
         removed: The sorted names of declared children that were stopped permanently. Later starts skip them.
         watching: The watched actors, with the last known node of each spawned one; see `WatcherSide`.
+        subscriptions: The terms of the actor's subscriptions to topics.
     """
 
     args: tuple[Any, ...]
@@ -62,6 +66,7 @@ class SpawnState:
     declared: frozenset[str] = frozenset()
     removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
+    subscriptions: tuple[str, ...] = ()
 
     @property
     def outlives_its_node(self) -> bool:
@@ -83,11 +88,13 @@ class SpawnState:
     def notes(self) -> Notes:
         """The part of this state that moves with the actor to another node."""
         watching = islice((self.watching or {}).items(), WATCHING_MAX)
-        return Notes(self.removed, tuple((name, key, hint) for (name, key), hint in watching))
+        removed = self.removed + tuple(SUBSCRIBED + terms for terms in self.subscriptions)
+        return Notes(removed, tuple((name, key, hint) for (name, key), hint in watching))
 
     @notes.setter
     def notes(self, notes: Notes) -> None:
-        self.removed = notes.removed
+        self.removed = tuple(name for name in notes.removed if not name.startswith(SUBSCRIBED))
+        self.subscriptions = tuple(one.removeprefix(SUBSCRIBED) for one in notes.removed if one.startswith(SUBSCRIBED))
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
 
 
