@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
 
+from ...discovery.forks import notify_after_fork
 from .capacity import Hello
 from .channels import Channels
 from .packing import Packer
@@ -45,6 +46,7 @@ class Engine:
         shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec)
         self.submitter = Submitter(*shared, task_bytes)
         self.runner = Runner(*shared, pool)
+        notify_after_fork(self)
 
     async def fetch(self, handle: str) -> Any:
         """Return a copy of a kept value."""
@@ -103,6 +105,11 @@ class Engine:
         self._transfers.stop()
         await self.runner.stop()
         await self._pool.stop()
+
+    def forked(self) -> None:
+        """Refuse tasks in a forked child, which has no thread to run them."""
+        self.submitter.stopped = f"node {self._me} runs in the process from which this one was forked: make a new one"
+        self._transfers.forked()
 
     def _on_lost(self, node: str) -> None:
         self.submitter.lost(node)

@@ -19,8 +19,8 @@ class Fetcher(Protocol):
         """Whether the node runs on the caller's event loop."""
         ...
 
-    def knows(self, node: str) -> bool:
-        """Return whether `node` is a member of this node's cluster."""
+    def closeness(self, node: str) -> int:
+        """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""
         ...
 
     async def fetch(self, handle: str) -> Any:
@@ -76,7 +76,7 @@ class Kept(Generic[T_co]):
         current = [fetcher for fetcher in list(fetchers) if fetcher.is_current]
         if not current:
             raise NodeStopped(f"{self!r} can only be awaited on the event loop of a running node", certainty=NOT_SENT)
-        fetcher = next((fetcher for fetcher in current if fetcher.knows(self.node)), current[0])
+        fetcher = max(current, key=lambda fetcher: fetcher.closeness(self.node))
         value: T_co = yield from fetcher.fetch(self._handle).__await__()
         return value
 

@@ -82,6 +82,7 @@ class MapRun:
             self._feeder = None
         if self.is_finished:
             self.dispatcher.listeners.pop(self.wake, None)
+            self.job.holds, self.job.variants = (), {}
         self._room.set()
         self._on_change()
 

@@ -32,6 +32,7 @@ from ..codec.pickles import refuse_detached
 from .files import Files
 from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Payload
 from .kept import Kept, size_of
+from .tables import reduce_table
 
 _SERIALIZED = (bytes, list, bytearray)
 _ALIGNMENT = 64
@@ -220,7 +221,7 @@ class _Pickler(ByValuePickler):
                 return reduce_error(obj)
         if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
             refuse_detached(obj, Actor)
-        reduced = cast("Any", super()).reducer_override(obj)
+        reduced: Any = reduce_table(obj) or cast("Any", super()).reducer_override(obj)
         if isinstance(obj, type) and reduced is not NotImplemented and len(reduced) == 6:  # a class, by value
             _is_own.setdefault(obj, True)
             make, args, state, _, _, set_state = reduced

@@ -155,6 +155,7 @@ class Runner:
         slots = run.ticket.offer.needs.slots
         try:
             if not self._roster.pickles_with(run.submitter):
+                run.by_value = self._plain.lacks
                 run.order = self._plain.decode_order(run.order, is_for_loop=not slots)
             await self._fetch(run)
             worker = await self._pool.acquire(slots, self.slots.total.slots) if slots else LoopWorker(self._packer)
@@ -210,7 +211,7 @@ class Runner:
                         self._discard(event.results)
                     await self._report(run, self._timed_out(run) if run.is_late and not run.remaining else event)
                 case Refusal():
-                    self._send(run, "refusal", *event)
+                    self._refused(run, event)
                     break
                 case Death():
                     await self._died(run, worker.position, event.how)
@@ -220,6 +221,12 @@ class Runner:
                 case _:
                     self._warn_of_other_code(run)
         return run.killed_for is None
+
+    def _refused(self, run: Run, refusal: Refusal) -> None:
+        if run.by_value is not None and refusal.module and self._plain.learn(refusal.module, run.by_value):
+            self._send(run, "report", *_ALL_BACK)
+        else:
+            self._send(run, "refusal", *refusal)
 
     def _warn_of_other_code(self, run: Run) -> None:
         if run.order.name not in self._differing:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,7 @@ from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed
 from .capacity import TASKS, Hello
 from .hardware import hardware
 from .kept import fetchers
+from .relay import Relay, through_members
 
 if TYPE_CHECKING:
     from ...discovery.member import View
@@ -28,12 +29,19 @@ class TaskService:
     """The tasks of one run of a node."""
 
     def __init__(
-        self, host: Host, calls: NodeCalls, codec: Codec, config: NodeConfig, trust: Trust, data_dir: str | None
+        self,
+        host: Host,
+        calls: NodeCalls,
+        make_codec: Callable[[], Codec],
+        config: NodeConfig,
+        trust: Trust,
+        data_dir: str | None,
     ) -> None:
-        """Register the verb through which other members reach the engine. `codec` must not use pickle."""
-        self._host, self._calls, self._codec, self._config = host, calls, codec, config
+        """Register the verb through which other members reach the engine. The codecs must not use pickle."""
+        self._host, self._calls, self._make_codec, self._config = host, calls, make_codec, config
         self._trust, self._data_dir = trust, data_dir
         self._engine: Engine | None = None
+        self._relay: Relay | None = None
         allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
         limits = config.task_slots, 0, config.task_memory, config.async_tasks
         self._hello = Hello(*hardware(), *limits, allows_pickle, config.max_message_bytes)
@@ -47,18 +55,28 @@ class TaskService:
         host = self._host
         return host.ended is None and host.kinds.view is not None and host.loop is asyncio._get_running_loop()
 
-    def knows(self, node: str) -> bool:
-        """Return whether `node` is a member."""
-        return node in self._host.kinds.members
+    def closeness(self, node: str) -> int:
+        """See `Fetcher`."""
+        can_fetch = node in self._host.kinds.members and self._hello.allows_pickle and not self._trust.is_limited
+        return 2 if node == self._host.node_id else int(can_fetch)
 
     def dispatcher(self) -> Dispatcher:
         """Return the dispatcher for this node's tasks. May be called from any thread."""
+        if self._trust.is_limited:
+            if self._relay is None:
+                send = through_members(self._host, self._calls, self._make_codec())
+                self._relay = Relay(self._host, self._make_codec(), send, self._config.task_bytes)
+            return self._relay
         if self._engine is None and self._host.ended is None and not self.is_current:
 
             async def on_loop() -> Dispatcher:
                 return self.dispatcher()
 
             return asyncio.run_coroutine_threadsafe(on_loop(), self._host.loop).result(self._config.ask_timeout)
+        return self.submitter()
+
+    def submitter(self) -> Dispatcher:
+        """Return the dispatcher of a full member, or raise `NotAllowed` on a limited node."""
         return self._started().submitter
 
     async def fetch(self, handle: str) -> Any:
@@ -103,6 +121,8 @@ class TaskService:
     async def stop(self, why: str) -> None:
         """Fail all tasks, and end the workers."""
         fetchers.pop(self, None)
+        if self._relay is not None:
+            self._relay.stop(why)
         if self._engine is not None:
             await self._engine.stop(why)
 
@@ -116,11 +136,12 @@ class TaskService:
             if self._trust.is_limited:
                 raise NotAllowed(f"node {host.node_id} has a limited credential: it runs no tasks and keeps no values")
             assert host.kinds.view is not None, "only members use tasks"
-            self._engine = Engine(host, self._calls, self._codec, self._hello, self._config.task_bytes, self._data_dir)
+            codec = self._make_codec()
+            self._engine = Engine(host, self._calls, codec, self._hello, self._config.task_bytes, self._data_dir)
             self._engine.roster.install(host.kinds.view)
             if host.is_leaving:
                 self._engine.runner.leave()
         return self._engine
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
-        return self.knows(node) and self._started().channels.receive(node, session, offset, piece)
+        return node in self._host.kinds.members and self._started().channels.receive(node, session, offset, piece)

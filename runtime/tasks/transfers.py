@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import weakref
 from typing import TYPE_CHECKING, Any
 
@@ -37,7 +36,6 @@ class Transfers:
         self._readers: dict[str, list[str]] = {}
         self._fetches: dict[str, asyncio.Future[str | None]] = {}
         """Each completes with the reason why the fetch failed, or with None."""
-        self._process = os.getpid()
         self._is_stopped = False
         channels.handlers.update(want=self._on_want, piece=self._on_piece, free=self._on_free)
 
@@ -108,8 +106,12 @@ class Transfers:
         for handle in list(self._fetches):
             self._fetched(handle, f"node {self._roster.me} has left the cluster")
 
+    def forked(self) -> None:
+        """Leave the values to the parent process."""
+        self._is_stopped = True
+
     def _collected(self, handle: str) -> None:
-        if not self._is_stopped and os.getpid() == self._process:  # not in a forked child
+        if not self._is_stopped:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._host.loop.call_soon_threadsafe(self.release, handle)
 

@@ -1,0 +1,48 @@
+"""Pickle reductions for the tables whose own pickles copy too much. No library is imported unless it is in use."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any
+
+from .jobs import FILE_BYTES
+
+_VIEW_BYTES = 16
+"""The size of a string view, which Polars omits from its estimate."""
+
+
+def reduce_table(table: Any) -> tuple[Any, ...] | None:
+    """Return the reduction of a large Polars frame or of a slice of an Arrow table, and otherwise None."""
+    match table.__class__.__name__, table.__class__.__module__:
+        case "DataFrame", "polars.dataframe.frame":
+            return _reduce_frame(table)
+        case "Table" | "RecordBatch" as kind, "pyarrow.lib" if table.get_total_buffer_size() > 2 * table.nbytes:
+            arrow = importlib.import_module("pyarrow")  # a slice's own pickle contains the whole table
+            sink = arrow.BufferOutputStream()
+            with arrow.ipc.new_stream(sink, table.schema) as writer:
+                writer.write(table)
+            return _read_stream, (sink.getvalue(), kind)
+        case _:
+            return None
+
+
+def _reduce_frame(frame: Any) -> tuple[Any, ...] | None:
+    """Send a frame as Arrow, whose buffers can travel beside the pickle."""
+    polars, size = importlib.import_module("polars"), frame.estimated_size()
+    if size < FILE_BYTES or polars.Object in frame.dtypes:
+        return None
+    try:
+        table = frame.to_arrow(compat_level=polars.CompatLevel.newest())
+    except Exception:  # pyarrow is not installed, or lacks a column's type
+        return None
+    is_slice = table.get_total_buffer_size() > 2 * size + _VIEW_BYTES * frame.height * frame.width
+    return None if is_slice else (_frame_from, (table,))
+
+
+def _frame_from(table: object) -> object:
+    return importlib.import_module("polars").from_arrow(table, rechunk=False)
+
+
+def _read_stream(buffer: object, kind: str) -> object:
+    reader = importlib.import_module("pyarrow").ipc.open_stream(buffer)
+    return reader.read_all() if kind == "Table" else reader.read_next_batch()

@@ -1,0 +1,89 @@
+"""`ringcast.Executor`."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed, wait
+from pathlib import Path
+
+import pytest
+
+from ringcast import CodecError, ConfigError, Executor, NodeConfig
+from tests.unit.runtime.places import new_cluster
+from tests.unit.runtime.tasks import work
+
+
+@pytest.fixture(scope="module")
+def pool() -> Iterator[Executor]:
+    with Executor(cluster=new_cluster(), discovery=[], config=NodeConfig(task_slots=1), retries=1) as executor:
+        yield executor
+    assert not executor.node.ready
+
+
+def test_threads_submit(pool: Executor) -> None:
+    with ThreadPoolExecutor(4) as threads:
+        futures = list(threads.map(lambda n: pool.submit(work.add, n), range(200)))
+    assert sorted(future.result() for future in as_completed(futures)) == list(range(1, 201))
+    assert pool.submit(work.add, pool.put(2)).result() == 3
+    assert pool.slots == pool._max_workers == 1
+    assert isinstance(pool.submit(work.echo, threading.Lock()).exception(), CodecError)
+    assert isinstance(pool.submit(work.Unloadable).exception(), CodecError)
+
+
+def test_maps_are_lazy_and_read_generators_on_the_callers_thread(pool: Executor) -> None:
+    assert list(pool.map(work.add, [1, 2, 3], (10, 20), chunksize=2)) == [11, 22]
+    assert list(pool.map(work.add, pool.map(work.add, range(100)))) == list(range(2, 102))
+    idents = pool.map(work.echo, (threading.get_ident() for _ in itertools.count()))
+    assert set(itertools.islice(idents, 200)) == {threading.get_ident()}
+    numbers = itertools.count()
+    assert next(pool.map(work.echo, numbers, buffersize=2)) == 0
+    assert next(numbers) == 3
+
+
+def test_a_map_raises_in_place(pool: Executor, tmp_path: Path) -> None:
+    for results in (pool.map(work.fail_on_three, range(9)), pool.map(work.echo, map(work.fail_on_three, range(9)))):
+        assert list(itertools.islice(results, 3)) == [0, 1, 2]
+        with pytest.raises(KeyError):
+            next(results)
+    with pytest.raises(TimeoutError):
+        next(pool.map(work.hold, [tmp_path], timeout=0.01))
+    with pytest.raises(ValueError, match="chunksize"):
+        pool.map(work.echo, [], chunksize=0)
+
+
+def test_only_waiting_futures_are_cancelled_unless_aborted(pool: Executor, tmp_path: Path) -> None:
+    executor = pool.node.executor()
+    running, waiting = executor.submit(work.hold, tmp_path), executor.submit(work.add, 1)
+    results = executor.map(work.add, range(9))
+    while not running.running():
+        time.sleep(0.005)
+    executor.shutdown(wait=False, cancel_futures=True)
+    assert wait([waiting]).done == {waiting}
+    assert (waiting.cancelled(), running.cancel()) == (True, False)
+    executor.abort()
+    for result in (running.result, results.__next__):
+        with pytest.raises(CancelledError):
+            result()
+
+
+def test_shutdown_finishes_the_work_but_not_an_abandoned_endless_map(pool: Executor) -> None:
+    with pool.node.executor() as executor:
+        future, sized = executor.submit(work.add, 1), executor.map(work.echo, range(300))
+        generated, endless = executor.map(work.echo, iter(range(300))), executor.map(work.echo, itertools.count())
+        next(endless)
+    assert future.result(0) == 2
+    assert list(sized) == list(generated) == list(range(300))
+    with pytest.raises(RuntimeError, match="shut down"):
+        list(endless)
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        executor.submit(int)
+
+
+def test_a_failed_start_leaves_no_thread(pool: Executor) -> None:
+    for options in ({"slots": 0}, {"workers": 2}, {"listen": pool.node.address}):
+        with pytest.raises(ConfigError):
+            Executor(discovery=[], **options)
+    assert [thread.name for thread in threading.enumerate()].count("ringcast-executor") == 1

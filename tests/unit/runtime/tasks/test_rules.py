@@ -1,0 +1,136 @@
+"""The pure scheduling rules, and the detection of cores."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast.runtime.tasks.backlog import Backlog
+from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Resources, divide
+from ringcast.runtime.tasks.files import Files
+from ringcast.runtime.tasks.hardware import hardware
+from ringcast.runtime.tasks.jobs import Job, Span, TaskOptions
+from ringcast.runtime.tasks.slots import Slots
+
+ONE = Resources(1)
+
+
+class Discard:
+    is_cancelled = False
+
+    def begin(self) -> bool:
+        return True
+
+    def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
+        raise AssertionError("the rules deliver nothing")
+
+
+@pytest.mark.parametrize(
+    ("cores", "configured", "expected"),
+    [
+        (8, [None] * 3, [3, 3, 2]),
+        (2, [None] * 3, [1, 1, 1]),
+        (8, [0, None], [0, 8]),
+        (8, [6, None, 20], [6, 1, 20]),
+        (8, [2, None, None], [2, 3, 3]),
+    ],
+)
+def test_nodes_divide_their_machine(cores: int, configured: list[int | None], expected: list[int]) -> None:
+    far = Hello("far", cores, 1 << 30, None, 0, None, 100, True, 1 << 20)
+    hellos = {str(n): far.assumed(far._replace(machine="m", slots=slots).summary) for n, slots in enumerate(configured)}
+    divided = divide({**hellos, "far": far, "older release": far.assumed("")})
+    assert [resources.slots for resources in divided.values()] == [*expected, cores, 0]
+
+
+@pytest.mark.parametrize(
+    ("job", "waiting", "expected"),
+    [
+        (Job("unmeasured", TaskOptions()), 1000, 1),
+        (Job("by time", TaskOptions(), seconds=0.001), 1000, 50),
+        (Job("by what waits", TaskOptions(), seconds=0.001), 40, 10),
+        (Job("by bytes", TaskOptions(), seconds=1e-6, task_bytes=1 << 15), 1000, 32),
+        (Job("floor", TaskOptions(), least=30), 40, 30),
+        (Job("at most once", TaskOptions(retries=0), seconds=0.001, least=30), 1000, 1),
+    ],
+)
+def test_chunk_sizes(job: Job, waiting: int, expected: int) -> None:
+    backlog = Backlog()
+    backlog.capacities = {"a": Capacity(Resources(2), {})}
+    backlog.add(Span(job, Discard(), 0, list(range(waiting))), Demand(ONE), 0.0)
+    chunk = backlog.take(0, "a", 0.0)
+    assert chunk is not None
+    assert [span.payloads for span in chunk.spans] == [list(range(expected))]
+    assert backlog.count == waiting - expected
+
+
+def slots_of(count: int, **offers: Resources) -> Slots:
+    slots = Slots()
+    slots.total = Resources(count, 0, 1)
+    for node, needs in offers.items():
+        slots.offer(node, 0, needs)
+    return slots
+
+
+def test_submitters_are_served_in_turn() -> None:
+    slots, served = slots_of(1, a=ONE, b=ONE, c=ONE), ""
+    for _ in range(6):
+        (ticket,) = slots.requests(0.0)
+        slots.answered(ticket, 0.0, may_fetch_ahead=False)
+        slots.finish(*slots.starts(0.0), now=1.0)
+        served += ticket.offer.node
+    assert served == "abcabc"
+
+
+def test_small_tasks_do_not_starve_a_large_one_nor_wait_for_an_impossible_one() -> None:
+    slots = slots_of(2, huge=Resources(3), first=ONE, large=Resources(2), small=ONE, loop=Resources(0, 0, 1))
+    first, loop = slots.requests(0.0)
+    assert (first.offer.node, loop.offer.node) == ("first", "loop")
+    slots.finish(first, 1.0)
+    assert [ticket.offer.node for ticket in slots.requests(1.0)] == ["large"]
+
+
+def test_a_silent_submitter_loses_its_reservation_and_gets_a_late_chunk_back() -> None:
+    slots = slots_of(1, silent=ONE, other=ONE)
+    (late,) = slots.requests(0.0)
+    slots.expire(1.0)
+    assert [ticket.offer.node for ticket in slots.requests(1.0)] == ["other"]
+    slots.answered(late, 1.1, may_fetch_ahead=True)
+    assert (list(slots.starts(1.1)), slots.expire(1.5)) == ([], [late])
+
+
+@pytest.mark.parametrize(("fetch", "requests"), [(0.002, 1), (0.003, 2)])
+def test_a_second_chunk_is_requested_if_fetching_is_slow(fetch: float, requests: int) -> None:
+    slots = slots_of(1, far=ONE)
+    for _ in range(2):
+        slots.answered(next(slots.requests(0.0)), fetch, may_fetch_ahead=True)
+        slots.finish(*slots.starts(0.0), now=0.05)
+    slots.answered(next(slots.requests(0.0)), fetch, may_fetch_ahead=True)
+    assert len([*slots.starts(0.0), *slots.requests(0.0)]) == requests
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"pod/cpu.max": "50000 100000", "pod/app/cpu.max": "max 100000", "pod/app/memory.max": "4096"},
+        {"cpu/cpu.cfs_quota_us": "100000", "cpu/cpu.cfs_period_us": "100000", "memory/memory.limit_in_bytes": "4096"},
+    ],
+)
+def test_cgroups_limit_cores_and_memory(tmp_path: Path, files: dict[str, str]) -> None:
+    for name, text in {
+        "proc/self/cgroup": "0::/pod/app",
+        **{f"sys/fs/cgroup/{n}": t for n, t in files.items()},
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert hardware(tmp_path)[1:] == (1, 4096)
+
+
+def test_files_go_to_the_first_usable_folder_and_stay_inside_it(tmp_path: Path) -> None:
+    files = Files([str(tmp_path / "unusable"), str(tmp_path)])
+    files.create("3.ab.node")
+    files.write("3.ab.node", 0, [b"a", b"bc"])
+    assert files.view("3.ab.node") == (tmp_path / "3.ab").read_bytes() == b"abc"
+    with pytest.raises(ValueError, match="not the handle"):
+        files.view("3./../ab.node")

@@ -1,0 +1,284 @@
+"""Tasks in real worker processes, on two nodes with one slot each."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import io
+import json
+import os
+import signal
+import sys
+import threading
+import types
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import psutil
+import pytest
+import pytest_asyncio
+from click.testing import CliRunner
+from structlog.testing import capture_logs
+
+from ringcast import (
+    MAYBE_EXECUTED,
+    Actor,
+    CallTimeout,
+    CodecError,
+    Kept,
+    Labels,
+    Local,
+    Node,
+    NodeConfig,
+    RemoteError,
+    Seeds,
+    Tasks,
+    Unreachable,
+    WorkerLost,
+)
+from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.tasks import pool, run
+from tests.unit.runtime.places import eventually, new_cluster
+from tests.unit.runtime.tasks import work
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+FAR = Labels(place="far")
+
+
+class Shelf(Actor):
+    async def fetch(self, kept: Kept[Any]) -> Any:
+        return await kept
+
+    async def name(self) -> str:
+        return "shelf"
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    await eventually(condition, 30)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def node() -> AsyncIterator[Node]:
+    options: dict[str, Any] = {
+        "cluster": new_cluster(),
+        "config": NodeConfig(task_slots=1, drain_timeout=1, profile="wan"),
+    }
+    async with (
+        Node(**options, discovery=[]) as near,
+        Node(**options, discovery=[Seeds([near.address])], labels={"place": "far"}),
+    ):
+        await near.wait_for_members(2, 30)
+        yield near
+
+
+@pytest.fixture(params=[Local(), FAR], ids=["near", "far"])
+def tasks(node: Node, request: pytest.FixtureRequest) -> Tasks:
+    return node.tasks(on=request.param)
+
+
+async def test_values_keep_their_types(tasks: Tasks) -> None:
+    values = [None, True, 1 << 80, "\ud800", "x" * 70_000, b"b", bytearray(b"a"), [1], {"error": 1}, (), b"y" * 70_000]
+    assert repr(await tasks.map(work.echo, values)) == repr(values)
+    assert await tasks.map(work.add, range(5000)) == list(range(1, 5001))
+    assert await tasks.map(work.add, []) == []
+    assert await tasks.submit(partial(work.add, other=5), 2) == 7
+    assert await tasks.submit(lambda: asyncio.sleep(0, "awaited")) == "awaited"
+    assert await tasks.submit(lambda: os.environ["OMP_NUM_THREADS"]) == "1"
+
+
+async def test_arguments_and_globals_are_copied_at_submission(node: Node) -> None:
+    script: dict[str, Any] = {"__name__": "__main__", "factor": 2}
+    exec("def inner(): return factor\ndef scale(items): return items * inner()", script)
+    items = [1]
+    first = node.submit(script["scale"], items)
+    items[0], script["factor"] = 2, 3
+    assert (await node.submit(script["scale"], items), await first) == ([2, 2, 2], [1, 1])
+
+
+async def test_a_class_by_value_returns_unchanged(tasks: Tasks) -> None:
+    @dataclass
+    class Point:
+        x: int
+
+        def moved(self) -> Point:
+            return Point(self.x + 1)
+
+    method = Point.moved
+    assert await tasks.submit(Point(1).moved) == Point(2)
+    assert Point.moved is method
+
+
+async def test_a_module_that_workers_lack_travels_by_value(tasks: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+    module: Any = types.ModuleType("only_here")
+    monkeypatch.setitem(sys.modules, "only_here", module)
+    exec("class Box: size = 3\ndef twin(box): return box.size, Box()", vars(module))
+    results = await tasks.map(module.twin, [module.Box(), await tasks.put(module.Box())])
+    assert [(size, box.__class__) for size, box in results] == [(3, module.Box)] * 2
+    module.__file__ = "lib/site-packages/library.py"
+    module.__name__ = module.twin.__module__ = "library"
+    monkeypatch.setitem(sys.modules, "library", module)
+    with pytest.raises(CodecError, match="No module named 'library'"):
+        await tasks.submit(module.twin, None)
+
+
+async def test_a_node_runs_its_own_code_and_warns_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(work.fail_on_three, "__code__", work.echo.__code__)
+    with capture_logs() as logs:
+        for _ in range(2):
+            await node.tasks(on=FAR).submit(os.getpid)
+            with pytest.raises(KeyError):
+                await node.tasks(on=FAR).map(work.fail_on_three, [3])
+    assert sum("code differs" in entry["event"] for entry in logs) == 1
+
+
+async def test_failures_reach_the_caller_and_spare_other_items(tasks: Tasks) -> None:
+    def picky() -> None:
+        raise work.Picky(4, reason="no")
+
+    def call(function: Any) -> Any:
+        return function()
+
+    items = [picky, sys.exit, threading.Lock, threading.Lock(), work.Unloadable, work.Unloadable(), int]
+    error, *others = await tasks.map(call, items, return_exceptions=True)
+    assert [other.__class__ for other in others] == [RemoteError, *[CodecError] * 4, int]
+    assert isinstance(error, work.Picky)
+    assert error.code == 4
+    assert 'raise work.Picky(4, reason="no")' in error.__notes__[0]
+    assert "item 0" in error.__notes__[1]
+
+
+async def test_a_task_that_kills_its_worker_fails_alone_after_four_runs(node: Node, tmp_path: Path) -> None:
+    results = await node.map(partial(work.die_on, 500, tmp_path / "runs"), range(1000), return_exceptions=True)
+    lost = results.pop(500)
+    assert isinstance(lost, WorkerLost)
+    assert (lost.certainty, "exit code 7" in str(lost)) == (MAYBE_EXECUTED, True)
+    assert (tmp_path / "runs").read_text() == "xxxx"
+    assert results == [n for n in range(1000) if n != 500]
+    with pytest.raises(WorkerLost, match=r"SIGKILL.*run 1,"):
+        await node.tasks(retries=0).submit(signal.raise_signal, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("victim", [os.getpid, pytest.param(os.getppid, marks=pytest.mark.slow)])
+async def test_a_killed_worker_or_fork_server_loses_no_task(
+    node: Node, tmp_path: Path, victim: Callable[[], int]
+) -> None:
+    tasks, before = node.tasks(on=Local()), node.stats()
+    pid = await tasks.submit(victim)
+    held, others = tasks.submit(work.hold, tmp_path), [tasks.submit(work.add, n) for n in range(1000)]
+    await until((tmp_path / "begun").exists)
+    os.kill(pid, signal.SIGKILL)
+    await until(lambda: node.stats()["workers_lost"] > before["workers_lost"])
+    (tmp_path / "go").touch()
+    assert await asyncio.gather(*others) == list(range(1, 1001))
+    assert await held != pid
+    assert node.stats()["tasks_again"] > before["tasks_again"]
+
+
+async def test_a_long_task_holds_up_nothing_else_in_its_chunk(node: Node, tmp_path: Path) -> None:
+    async with node.map(work.hold, [tmp_path if n == 300 else None for n in range(600)], ordered=False) as results:
+        for _ in range(599):
+            await anext(results)
+        (tmp_path / "go").touch()
+        assert len(await results) == 1
+
+
+async def test_cancelling_interrupts_and_then_kills(
+    tasks: Tasks, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for is_stubborn in (False, True):
+        monkeypatch.setattr(run, "GRACE_SECONDS", 60.0)
+        (folder := tmp_path / str(is_stubborn)).mkdir()
+        pid = await tasks.submit(os.getpid)
+        held, waiting = tasks.submit(work.hold, folder, is_stubborn=is_stubborn), tasks.submit((folder / "ran").touch)
+        await until((folder / "begun").exists)
+        waiting.cancel()
+        held.cancel()
+        await until((folder / "cancelled").exists)
+        monkeypatch.setattr(run, "GRACE_SECONDS", 0.0 if is_stubborn else 60.0)
+        assert (await tasks.submit(os.getpid) != pid) == is_stubborn
+        assert not (folder / "ran").exists()
+    with pytest.raises(CallTimeout, match=r"timeout=0\.01"):
+        await tasks.tasks(timeout=0.01).submit(work.hold, tmp_path)
+
+
+async def test_an_idle_worker_ends(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 0.01)
+    pid = await node.submit(os.getpid)
+    await until(lambda: not psutil.pid_exists(pid))
+
+
+async def test_large_arrays_are_mapped_and_their_files_removed(node: Node) -> None:
+    def doubled(array: Any) -> Any:
+        assert not array.flags.writeable
+        return array * 2
+
+    far, array = node.tasks(on=FAR), np.arange(300_000)
+    kept = await far.tasks(keep=True).submit(doubled, array)
+    result = await far.submit(doubled, kept)
+    result += await node.ref(Shelf, 1).fetch(kept)
+    assert kept.node != node.id
+    assert (result == array * 6).all()
+    copy = Kept[Any](kept._handle)
+    del kept
+    engine = node._parts.tasks._engine
+    assert engine is not None
+    gc.collect()
+    await until(lambda: not any(map(os.listdir, engine._pool._folders)))
+    with pytest.raises(Unreachable, match="released"):
+        await far.submit(len, copy)
+
+
+async def test_refs_work_in_async_tasks_and_pass_through_workers(node: Node, tasks: Tasks) -> None:
+    async def ask(shelf: Any) -> Any:
+        return await shelf.name()
+
+    shelf = await tasks.submit(work.echo, node.ref(Shelf, 1))
+    assert await tasks.submit(ask, shelf) == "shelf"
+    with pytest.raises(RuntimeError, match="cannot call actors"):
+        await tasks.submit(lambda: shelf.name())
+    with pytest.raises(TypeError, match=r"ringcast\.submit\(ref\.name"):
+        await tasks.submit(shelf.name)
+
+
+async def test_an_executor_refuses_to_block_its_own_loop(node: Node) -> None:
+    executor = await asyncio.to_thread(node.executor)
+    future = executor.submit(work.add, 1)
+    for block in (future.result, future.exception, executor.map(work.add, [1]).__next__, executor.shutdown):
+        with pytest.raises(RuntimeError, match="wait for itself"):
+            block()
+    assert await asyncio.wrap_future(future) == executor.slots == 2
+    with pytest.raises(RuntimeError, match="other threads"):
+        await asyncio.to_thread(lambda: node.map(work.add, [1]))
+
+
+async def test_the_command_lists_tasks(node: Node, tmp_path: Path) -> None:
+    async def output(*options: str) -> str:
+        arguments = ["tasks", "--node", node.address, "--cluster", node.cluster, "--timeout", "30", *options]
+        return (await asyncio.to_thread(CliRunner().invoke, cli, arguments)).stdout
+
+    held = [node.tasks(on=FAR, retries=0).submit(work.hold, tmp_path) for _ in range(3)]
+    await until((tmp_path / "begun").exists)
+    groups = [it for it in json.loads(await output("--json"))["tasks"] if it["function"].endswith(":hold")]
+    assert [(it["state"], it["count"], it["node"] == node.id) for it in groups] == [
+        ("running", 1, False),
+        ("waiting", 2, True),
+    ]
+    assert "work:hold" in await output()
+    (tmp_path / "go").touch()
+    await asyncio.gather(*held)
+    assert "no task" in await output()
+
+
+async def test_progress_is_a_bar_on_a_terminal(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Terminal(io.StringIO):
+        def isatty(self) -> bool:
+            return True
+
+    monkeypatch.setattr(sys, "stderr", terminal := Terminal())
+    await asyncio.gather(node.map(work.add, range(3), progress="[/a]"), node.map(work.add, range(5), progress="b"))
+    assert all(part in terminal.getvalue() for part in ("[/a]", "3/3", "5/5"))
+    assert sys.stderr is terminal

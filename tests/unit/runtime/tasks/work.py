@@ -1,0 +1,88 @@
+"""Functions for tasks. Workers import this module, so it imports little."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+from ringcast import task
+
+runs: list[Any] = []
+"""What has begun in this process: async tasks, and all tasks of a simulation."""
+
+
+class Picky(Exception):
+    def __init__(self, code: int, *, reason: str) -> None:
+        super().__init__(f"{code}: {reason}")
+        self.code = code
+
+
+class Unloadable:
+    def __reduce__(self) -> tuple[Any, ...]:
+        return int, ("not a number",)
+
+
+def echo(value: Any) -> Any:
+    return value
+
+
+@task(expose=True)
+def add(one: Any, other: Any = 1) -> Any:
+    return one + other
+
+
+@task(expose=True)
+def fail_on_three(number: int) -> int:
+    if number == 3:
+        raise KeyError(number)
+    return number
+
+
+@task
+def nap(tag: Any, seconds: float = 0.02) -> Any:
+    runs.append(tag)
+    time.sleep(seconds)
+    return tag
+
+
+@task(retry_on=KeyError, retries=2)
+def flaky(tag: str, failures: int) -> int:
+    runs.append(tag)
+    if runs.count(tag) <= failures:
+        raise KeyError(tag)
+    return runs.count(tag)
+
+
+@task(expose=True)
+async def wait(tag: Any, seconds: float) -> Any:
+    runs.append(tag)
+    try:
+        await asyncio.sleep(seconds)
+    finally:
+        runs.append(("ended", tag))
+    return tag
+
+
+def hold(folder: Path | None, *, is_stubborn: bool = False) -> int:
+    """Create `begun` in the folder, and wait for `go`."""
+    while folder is not None and not (folder / "go").exists():
+        try:
+            (folder / "begun").touch()
+            while not (folder / "go").exists():
+                time.sleep(0.01)
+        except asyncio.CancelledError:
+            (folder / "cancelled").touch()
+            if not is_stubborn:
+                raise
+    return os.getpid()
+
+
+def die_on(fatal: int, log: Path, number: int) -> int:
+    if number == fatal:
+        with log.open("a") as file:
+            file.write("x")
+        os._exit(7)
+    return number
