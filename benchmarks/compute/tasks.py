@@ -87,7 +87,7 @@ async def on_a_node(options: dict[str, Any], peer: Executor, rounds: int, scale:
 
 
 def measure(rounds: int, scale: float) -> Iterator[Comparison]:
-    os.environ.setdefault("RINGCAST_LOG_LEVEL", "warning")
+    os.environ.setdefault("RINGCAST_LOG", "warning")
     options: dict[str, Any] = {"cluster": "bench-tasks", "discovery": [], "config": ringcast.NodeConfig(task_slots=2)}
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as peer:
         with ringcast.Executor(**options) as pool:
