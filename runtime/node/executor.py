@@ -71,10 +71,10 @@ class Executor(TaskExecutor):
             atexit.unregister(self._at_exit)
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
+        self, exc_type: type[BaseException] | None, exc_val: BaseException | None, exc_tb: TracebackType | None
     ) -> None:
         """Shut down. After Ctrl-C, which workers do not receive, cancel the tasks first."""
-        if isinstance(error, KeyboardInterrupt):
+        if isinstance(exc_val, KeyboardInterrupt):
             self.abort()
         self.shutdown()
 

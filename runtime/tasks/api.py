@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
 from ringcast.errors import NOT_SENT, MailboxFull
 
@@ -19,8 +19,17 @@ P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
+Items = Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]]
+
 WAITING_MAX = 100_000
 """The number of waiting tasks from which `submit` is refused."""
+
+
+class MapKeywords(TypedDict, total=False):
+    """The keywords of `Node.map` that do not affect the type of its results."""
+
+    ordered: bool
+    progress: bool | str
 
 
 class _Submission:
@@ -96,24 +105,36 @@ class TaskMethods:
     @overload
     def map(
         self,
-        fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
-        items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+        fn: Callable[[T], Awaitable[R]],
+        items: Items[T],
         /,
         *,
-        ordered: bool = True,
         return_exceptions: Literal[False] = False,
-        progress: bool | str = False,
+        **options: Unpack[MapKeywords],
     ) -> Results[R]: ...
     @overload
     def map(
         self,
-        fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
-        items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+        fn: Callable[[T], R],
+        items: Items[T],
         /,
         *,
-        ordered: bool = True,
+        return_exceptions: Literal[False] = False,
+        **options: Unpack[MapKeywords],
+    ) -> Results[R]: ...
+    @overload
+    def map(
+        self,
+        fn: Callable[[T], Awaitable[R]],
+        items: Items[T],
+        /,
+        *,
         return_exceptions: bool,
-        progress: bool | str = False,
+        **options: Unpack[MapKeywords],
+    ) -> Results[R | BaseException]: ...
+    @overload
+    def map(
+        self, fn: Callable[[T], R], items: Items[T], /, *, return_exceptions: bool, **options: Unpack[MapKeywords]
     ) -> Results[R | BaseException]: ...
     def map(
         self,
@@ -225,7 +246,7 @@ if TYPE_CHECKING:
         def map(  # type: ignore[override]
             self,
             fn: Callable[[T], Awaitable[R]] | Callable[[T], R],
-            items: Iterable[T | Kept[T]] | AsyncIterable[T | Kept[T]],
+            items: Items[T],
             /,
             **options: bool | str,
         ) -> Results[Kept[R]]:

@@ -36,7 +36,7 @@ def main(descriptor: int, parent: int, folders: list[str]) -> None:
         waker.setblocking(False)
         signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
         for number in _HANDLED:
-            signal.signal(number, lambda *_: None)
+            signal.signal(number, lambda number, frame: None)
         descriptors = _serve(node, wakeup, parent, workers)
         signal.set_wakeup_fd(-1)
     if descriptors:

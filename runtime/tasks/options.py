@@ -120,8 +120,7 @@ def declared(name: str) -> Callable[..., Any] | None:
 
 def unwrapped(fn: Any) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
     """Return the function and the arguments of a `partial`; for any other callable, itself without arguments."""
-    is_partial = type(fn).__call__ is partial.__call__
-    return (fn.func, fn.args, fn.keywords) if is_partial else (fn, (), {})
+    return (fn.func, fn.args, fn.keywords) if fn.__class__ is partial else (fn, (), {})
 
 
 def name_of(fn: object) -> str:

@@ -25,7 +25,7 @@ def pool() -> Iterator[Executor]:
 
 def test_threads_submit(pool: Executor) -> None:
     with ThreadPoolExecutor(4) as threads:
-        futures = list(threads.map(lambda n: pool.submit(work.add, n), range(200)))
+        futures = list(threads.map(pool.submit, itertools.repeat(work.add), range(200)))
     assert sorted(future.result() for future in as_completed(futures)) == list(range(1, 201))
     assert pool.submit(work.add, pool.put(2)).result() == 3
     assert pool.slots == pool._max_workers == 1

@@ -7,7 +7,7 @@ import os
 import sys
 import time
 import types
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
 
@@ -115,7 +115,8 @@ async def test_a_node_without_pickle_runs_declared_tasks(place: Outside, monkeyp
     monkeypatch.setitem(sys.modules, module.__name__, module)
     exec("from ringcast import task\n@task\ndef make(plain): return 1 if plain else object()", vars(module))
     async with joining(place, place.secret.render().encode()) as member:
-        one, bad_result, bad_item = await member.map(module.make, [True, False, object()], return_exceptions=True)
+        make: Callable[[Any], object] = module.make
+        one, bad_result, bad_item = await member.map(make, [True, False, object()], return_exceptions=True)
         assert (one, bad_result.__class__, bad_item.__class__) == (1, CodecError, CodecError)
         assert await (await member.tasks(keep=True).submit(work.add, await member.put(1))) == 2
         with pytest.raises(KeyError):

@@ -116,7 +116,8 @@ async def test_a_module_that_workers_lack_travels_by_value(tasks: Tasks, monkeyp
     module: Any = types.ModuleType("only_here")
     monkeypatch.setitem(sys.modules, "only_here", module)
     exec("class Box: size = 3\ndef twin(box): return box.size, Box()", vars(module))
-    results = await tasks.map(module.twin, [module.Box(), await tasks.put(module.Box())])
+    boxes: list[Any] = [module.Box(), await tasks.put(module.Box())]
+    results: list[Any] = await tasks.map(module.twin, boxes)
     assert [(size, box.__class__) for size, box in results] == [(3, module.Box)] * 2
     module.__file__ = "lib/site-packages/library.py"
     module.__name__ = module.twin.__module__ = "library"
