@@ -26,6 +26,7 @@ from .inquiry import Answer, NoAnswerError
 from .options import QueryOptions, print_json, query_options, run
 from .secret import secret
 from .tables import print_line, show
+from .tasks import tasks
 from .up import up
 
 VIEW_PROPAGATION = 0.5
@@ -43,6 +44,7 @@ def cli(context: click.Context) -> None:
 cli.add_command(up)
 cli.add_command(secret)
 cli.add_command(doctor)
+cli.add_command(tasks)
 cli.add_command(drain)
 cli.add_command(dissolve)
 

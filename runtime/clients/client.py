@@ -40,6 +40,8 @@ from ..logs.setup import set_up_logs
 from ..routing.deadlines import GATEWAY
 from ..routing.incoming import Incoming
 from ..routing.router import Router
+from ..tasks.api import TaskMethods
+from ..tasks.relay import Relay, through_gateway
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.peer_limits import PeerLimits
@@ -57,7 +59,7 @@ HALF_FRAME = 10.0
 DEAD_LETTERS_KEPT = 100
 
 
-class Client(TopicAccess):
+class Client(TopicAccess, TaskMethods):
     """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
@@ -107,7 +109,9 @@ class Client(TopicAccess):
         me = f"client-{self.name}-{uuid.uuid4().hex[:6]}"
         self._router = router = _Router(me, ask_timeout)
         router.stopped = f"client {self.name} is not connected; use `async with client:`"
-        codec = Codec(
+        self._relay: Relay | None = None
+        self._make_codec = partial(
+            Codec,
             allow_pickle=False,
             ref_type=ActorRef,
             ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
@@ -117,7 +121,7 @@ class Client(TopicAccess):
         self._kinds = _Kinds(me, router)
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
-        self._host = host = Host(me, router, self._kinds, codec, self.dead_letters)
+        self._host = host = Host(me, router, self._kinds, self._make_codec(), self.dead_letters)
         incoming = Incoming(me, host, router)
         router.host = router.routes.host = host
         router.routes.incoming = incoming
@@ -182,6 +186,8 @@ class Client(TopicAccess):
         was, self._state = self._state, "closed"
         if was == "running":
             await self._uplink.flushed()
+            if self._relay is not None:
+                self._relay.stop(f"client {self.name} was closed")
             self._router.stop(f"client {self.name} was closed")
             await self._uplink.stop()
             await self._host.stop_background()
@@ -212,6 +218,13 @@ class Client(TopicAccess):
     ) -> None:
         """Disconnect."""
         await self.close()
+
+    def _task_dispatcher(self) -> Relay:
+        if self._router.stopped is not None:
+            raise NodeStopped(self._router.stopped, certainty=NOT_SENT)
+        if self._relay is None:
+            self._relay = Relay(self._host, self._make_codec(), through_gateway(self._router), IN_FLIGHT_BYTES)
+        return self._relay
 
     def __repr__(self) -> str:
         """Show the client's name and connection state."""

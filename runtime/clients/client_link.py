@@ -20,11 +20,14 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAll
 from ...actors.messages import Message
 from ...actors.ref import display
 from ...security.identity import Identity
+from ..activation.kinds import Kind
 from ..codec.decoded_size import PART, weigh_slowly
 from ..flow.in_flight import LIGHT
 from ..links.calls import Parcel
 from ..links.link import Link
+from ..links.route import Route
 from ..links.sealed_calls import PASSING, check_exposed, named_message, packed_caller
+from ..tasks.exposed import TASK_KEY
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from .budget import ClientAccount
@@ -35,7 +38,6 @@ from .relayed_call import Receipt, RelayedCall
 if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..links.authorization import FrameFilter
-    from ..links.route import Route
     from .gateway import Gateway
 
 WEIGHED = 1024
@@ -352,13 +354,17 @@ class ClientLink(Link):
         asked = frame.number
         if asked in self._asked:
             raise CodecError(f"call number {asked} is already in use")
+        is_task = frame.key == TASK_KEY
         try:
             message = self._admitted(frame)
-            route = self._router.routes.to(frame.class_name, frame.key, frame.node)
+            if is_task:  # it runs from this node, and nothing is remembered of its name
+                route = Route(Kind(frame.class_name, None), frame.key, None)
+            else:
+                route = self._router.routes.to(frame.class_name, frame.key, frame.node)
+                self.gateway.route_used(route)
         except (NotAllowed, CallError) as error:
             self._refuse_call(frame, error)
             return
-        self.gateway.route_used(route)
         self.gateway.review()
         router = self._router
         number = router.number = router.number + 1
@@ -380,6 +386,11 @@ class ClientLink(Link):
         self.budget.calls += 1
         if asked:
             self._asked[asked] = call
+        if is_task:
+            call.receipt.set_result(None)
+            call.add_done_callback(lambda _: router.calls.pop(number, None))
+            self.gateway.tasks.run_for_client(call, f"{frame.class_name}:{frame.method}", frame.sealed)
+            return
         if route.link is not None:
             self.spend(seconds)
         # Idempotency keys are scoped by client name, so that no other client can fetch a stored reply.
@@ -408,6 +419,8 @@ class ClientLink(Link):
         """
         self._check_room(frame)
         self.gateway.guard.check(self.client, frame.class_name, frame.key, frame.method)
+        if frame.key == TASK_KEY:
+            return Message(frame.class_name, frame.method, None, False, PASSING.options, number=PASSING.number)
         kinds = self.gateway.host.kinds
         if not kinds.is_known(frame.class_name):
             raise self._unreachable(frame, "no member of the cluster hosts its class")

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from ..links.sealed_calls import Seals
     from ..routing.incoming import Incoming
     from ..routing.router import Router
+    from ..tasks.exposed import ExposedTasks
 
 ROUTES_MAX = 8192
 """Maximum routes cached for clients, including those in use."""
@@ -76,6 +77,7 @@ class Gateway:
         self.incoming = incoming
         self.guard = guard
         self.seals = seals
+        self.tasks: ExposedTasks
         self.links: set[ClientLink] = set()
         self.pace = Pace()
         self.calls = 0

@@ -79,6 +79,8 @@ class Guard:
     def __init__(self, node_id: str, cluster: str, authorize: Authorize | None) -> None:
         """Create a guard that consults the `authorize` hook, if given."""
         self.refused = 0
+        self.open_verbs: set[str] = set()
+        """Verbs that limited nodes may use. Each gets the link as its first argument, and must call `check` itself."""
         self._cluster = cluster
         self._authorize = authorize
         self.review: Review | None = None
@@ -239,6 +241,9 @@ class LimitedFilter(HookFilter):
         if code in _ANSWERS:
             return self._is_expected_reply(frame)
         if code == wire.SYSTEM:
+            if type(frame[2]) is str and frame[2] in self._guard.open_verbs:
+                frame.insert(3, link)
+                return True
             link.fail(frame[1], NotAllowed(f"{self._credential_name} is limited: it may not {frame[2]} actors"))
             return False
         if code == wire.DEFINE and frame[5] is not None:

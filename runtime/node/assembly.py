@@ -29,6 +29,7 @@ from ..routing.router import Router
 from ..shared.shared import Shared
 from ..stores import Store
 from ..supervision.lifecycle import Lifecycle
+from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
 from .options import Options, is_default_store
@@ -103,7 +104,8 @@ class Parts:
         self.shared = shared
         shared.attach(host, router, system, self.store)
         self.features = {} if self.trust.is_limited else {SHARED: "yes" if is_default_store(store) else WITH_STORE}
-        self.tasks = TaskService(host, system, plain, config, self.trust, options.data_dir)
+        self.tasks = TaskService(host, system, partial(self._make_codec, False), config, self.trust, options.data_dir)
+        self.gateway.tasks = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
         self.features |= self.tasks.features
         lease_watch.refused += [ownership, routes, self.peers]
 

@@ -178,7 +178,7 @@ class Control:
     def _answered(self, data: bytes, asker: str, is_limited: bool) -> dict[str, Any]:
         request = opened(data)
         match request.get("what"):
-            case what if is_limited and what in (*REQUESTS, "locate", "leave", "dissolve"):
+            case what if is_limited and what in (*REQUESTS, "tasks", "locate", "leave", "dissolve"):
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
             case "leave" | "dissolve" if request.get("node") != self._node.id:
                 raise ValueError(f"it is for node {request.get('node')!r:.100}, and this is {self._node.id}")
@@ -191,6 +191,8 @@ class Control:
                 return {}
             case "status":
                 return self._status()
+            case "tasks":
+                return {"tasks": self._reports.sections["tasks"]()}
             case "locate":
                 return self._locate(request["class"], KEY_KINDS[request["kind"]](request["key"]))
             case "knock":

@@ -227,6 +227,7 @@ class Node(LockAccess, TopicAccess, TaskMethods):
         self._reports = Reports(
             self, host, parts.lifecycle, parts.store, parts.system, self._membership, self._watchdog.longest_stall
         )
+        self._reports.sections["tasks"] = parts.tasks.snapshot
         self._watchdog.on_beat = self._reports.mark
         self._control = Control(self, host, self._reports, self._trust, self._membership, config)
 

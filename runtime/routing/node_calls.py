@@ -44,8 +44,8 @@ class NodeCalls:
         """The timeout in seconds for one call, and for an operation made of several calls."""
         self._posts: set[asyncio.Task[None]] = set()
 
-    async def call(self, node: str, verb: str, *args: Any) -> Any:
-        """Run a verb on a node and return its result.
+    async def call(self, node: str, verb: str, *args: Any, seconds: float | None = None) -> Any:
+        """Run a verb on a node and return its result, within `seconds` or the default timeout.
 
         Raises:
             CallError: If the node does not reply, or the verb raises `CallError`.
@@ -65,7 +65,7 @@ class NodeCalls:
         frame, buffers = link.pack_parts([wire.SYSTEM, number, verb, *args])
         call = router.calls[number] = Call(loop=router.loop)
         call.number = number
-        call.deadline = monotonic() + self.timeout
+        call.deadline = monotonic() + (seconds or self.timeout)
         call.route = route
         call.message = _MESSAGE
         call.link = link

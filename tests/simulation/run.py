@@ -20,11 +20,16 @@ from pathlib import Path
 
 from ringcast.runtime.simulation import Simulation
 
-from . import core_stories, moved_stories, twin_stories
+from . import core_stories, moved_stories, task_stories, twin_stories
 from .stories import STORIES, story_of
 
-CORE_STORIES = {"cores": core_stories.tell, "moved": moved_stories.tell, "twins": twin_stories.tell}
-"""Those of the cores of agreement alone, by name."""
+CORE_STORIES = {
+    "cores": core_stories.tell,
+    "moved": moved_stories.tell,
+    "tasks": task_stories.tell,
+    "twins": twin_stories.tell,
+}
+"""The stories that set up their own world, by name."""
 
 
 def tell(story: str, seed: int) -> Simulation:
