@@ -1,6 +1,6 @@
 """`Reports`: a node's entry to this package. The code that does the work is imported with the first request.
 
-The same requests arrive on the control channel and, as the verb ``report``, from other members:
+The same requests arrive on the control channel and, as the verb ``observe``, from other members:
 
     report   the node's `Report`
     actor    the `ActorDetail` of the actor called ``name``
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from .shapes import MemberRow, Report
 
 REQUESTS: Final = ("report", "actor", "actors", "tree")
-VERB: Final = "report"
+VERB: Final = "observe"
 MAX_LISTED: Final = 10_000
 """Maximum actors in one response."""
 PEER_TIMEOUT: Final = 0.8
