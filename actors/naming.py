@@ -18,17 +18,19 @@ import functools
 import hashlib
 import importlib
 import importlib.machinery
+import io
 import itertools
 import pickle
 import sys
 import weakref
 from pathlib import Path
 from types import ModuleType
-from typing import cast
+from typing import Any, cast
 
 from ringcast.errors import CodecError
 
 from .bytecode import stamped, unstamped
+from .released import CURRENT_NAMES, RELEASED_NAMES
 
 NAME_MAX = 256
 """Maximum length of a class or message name on the wire, in characters."""
@@ -39,15 +41,14 @@ NAME_RESERVE = 32
 MAIN_MODULES = frozenset({"__main__", "__mp_main__"})
 """The module of the script, and its name in a child that multiprocessing has spawned."""
 
-_RELEASED_NAMES = {
-    "ringcast.runtime.flow.dead_letters:DeadLetter": "ringcast.runtime.dead:DeadLetter",
-    "ringcast.runtime.links.authorization:ActorName": "ringcast.runtime.guard:ActorName",
-    "ringcast.runtime.registry.registry:HasEnded": "ringcast.runtime.register:HasEnded",
-    "ringcast.runtime.supervision.supervisor_side:TooManyRestarts": "ringcast.runtime.supervision:TooManyRestarts",
-}
-"""Stable names of ringcast's own classes in stored data and on the wire, keyed by where each class is defined."""
+named_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+"""The classes that use `named`, by their names and aliases."""
 
-_DEFINED_AT = {released: place for place, released in _RELEASED_NAMES.items()}
+given_names: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
+"""The name that `named` has given to each class."""
+
+adopted_names: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
+"""The names of the classes that were received from other processes' scripts."""
 
 _blobs: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 _by_value: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
@@ -67,15 +68,43 @@ def wire_name(cls: type, explicit: str | None = None) -> str:
         return explicit
     if travels_by_value(cls):
         return _value_name(cls, class_blob(cls))
+    if name := adopted_names.get(cls) or given_names.get(cls) or released_name(cls):
+        return name
     module = cls.__module__
     if module in MAIN_MODULES:
         module = main_module_name() or module
-    name = f"{module}:{cls.__qualname__}"
-    return _RELEASED_NAMES.get(name, name)
+    return f"{module}:{cls.__qualname__}"
+
+
+def released_name(cls: type) -> str | None:
+    """Return the released name of one of ringcast's classes that has moved; None for any other class."""
+    name = RELEASED_NAMES.get(cls.__name__)
+    return name if name is not None and find_class(name) is cls else None
+
+
+def importable_name(cls: type) -> str | None:
+    """Return the wire name of `cls` if that name leads back to it, so that its instances need no pickle."""
+    if travels_by_value(cls):
+        return None
+    name = wire_name(cls)
+    return name if cls in adopted_names or find_class(name) is cls else None
+
+
+def fallback_name(cls: type) -> str | None:
+    """Return a name for a class without an `importable_name`, if there is one. Release 0.1.0 cannot resolve it.
+
+    A script that imports itself has each class twice. The imported copy is called ``script:.qualname``.
+    """
+    if cls in given_names:
+        return given_names[cls]
+    name = f"{cls.__module__}:.{cls.__qualname__}"
+    return name if cls.__module__ == main_module_name() and find_class(name) is cls else None
 
 
 def travels_by_value(cls: type) -> bool:
     """Return whether `cls` must be sent by value because other processes cannot import it."""
+    if cls in adopted_names:
+        return False
     if cls in _blobs or "<locals>" in cls.__qualname__:
         return True
     if cls.__module__ not in MAIN_MODULES:
@@ -123,7 +152,7 @@ def class_from_blob(name: str, blob: bytes) -> type:
     if name.rpartition("@")[2] != _digest(blob):
         raise CodecError(f"the code received for class {name!r} does not match the digest in its name")
     try:
-        cls: object = pickle.loads(unstamped(blob))
+        cls: object = RenamingUnpickler(io.BytesIO(unstamped(blob))).load()
     except CodecError as error:
         raise CodecError(f"class {name!r} cannot run here: {error}") from None
     except Exception as error:
@@ -139,10 +168,14 @@ def class_from_blob(name: str, blob: bytes) -> type:
 
 def find_class(name: str) -> type | None:
     """Return the class with this wire name if it is already imported or was received by value; otherwise None."""
-    module_name, _, qualname = _DEFINED_AT.get(name, name).partition(":")
+    if (given := named_classes.get(name)) is not None:
+        return given
+    module_name, _, qualname = CURRENT_NAMES.get(name, name).partition(":")
     if "@" in qualname:
         return _by_value.get(name)
     is_main = module_name in MAIN_MODULES or module_name == main_module_name()
+    if qualname.startswith("."):  # see `fallback_name`
+        qualname, is_main = qualname[1:], is_main and module_name not in sys.modules
     found: object = sys.modules.get("__main__" if is_main else module_name)
     if found is None or not qualname:
         return None
@@ -171,13 +204,26 @@ def _attribute(owner: object, name: str) -> object:
 def import_class(name: str) -> type | None:
     """Return the class of that wire name, importing its module if need be; None if there is none."""
     found = find_class(name)
-    if found is None and "@" not in name:
+    module, _, qualname = CURRENT_NAMES.get(name, name).partition(":")
+    if found is None and qualname and "@" not in name and module != main_module_name():
         try:
-            importlib.import_module(name.partition(":")[0])
+            importlib.import_module(module)
         except Exception:  # a module that fails to import counts as missing
             return None
         found = find_class(name)
     return found
+
+
+class RenamingUnpickler(pickle.Unpickler):
+    """An unpickler that finds classes which have moved, and never imports this process's own script."""
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        """Return the global that a pickle names."""
+        full_name = f"{module}:{name}"
+        if full_name in CURRENT_NAMES or full_name in named_classes:
+            return import_class(full_name)
+        is_script = module not in sys.modules and module == main_module_name()
+        return super().find_class("__main__" if is_script else module, name)
 
 
 def main_module_name() -> str | None:
@@ -199,10 +245,10 @@ def _importable_name(main: ModuleType) -> str | None:
     for folder in itertools.takewhile(lambda folder: (folder / "__init__.py").exists(), script.parents):
         names.append(f"{folder.name}.{names[-1]}")
     # Try the longest name first: it also works where the package's folder is not on `sys.path`.
-    return next((name for name in reversed(names) if _file_of(name) == script), None)
+    return next((name for name in reversed(names) if file_of(name) == script), None)
 
 
-def _file_of(name: str) -> Path | None:
+def file_of(name: str) -> Path | None:
     """Return the source file that importing `name` would run, without importing its parents."""
     path: list[str] | None = None
     spec: importlib.machinery.ModuleSpec | None = None

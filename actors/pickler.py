@@ -16,6 +16,8 @@ from typing import Any, cast
 
 import cloudpickle
 
+from .naming import import_class, released_name
+
 __all__ = ["ByValuePickler", "dumps"]
 
 if sys.version_info >= (3, 14):
@@ -33,19 +35,20 @@ if sys.version_info >= (3, 14):
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles functions and classes by value if other processes cannot import them."""
 
-    if sys.version_info >= (3, 14):
-
-        def reducer_override(self, obj: object) -> Any:
-            """Reduce `obj` as cloudpickle does, but replace unresolved annotations with their text."""
+    def reducer_override(self, obj: object) -> Any:
+        """Reduce `obj` as cloudpickle does, except for moved ringcast classes and unresolved annotations."""
+        if isinstance(obj, type) and (name := released_name(obj)):
+            return import_class, (name,)  # every release has this function, and resolves this name
+        reduce = cast("Any", super()).reducer_override
+        if sys.version_info >= (3, 14):
             if type(obj) is ForwardRef:  # as in a dataclass field; it refers to all globals of its module
                 return ForwardRef, (obj.__forward_arg__,)
-            reduce = cast("Any", super()).reducer_override
-            try:
-                return reduce(obj)
-            except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy
-                if not isinstance(obj, FunctionType):
-                    raise
-                return reduce(_with_string_annotations(obj))
+            if isinstance(obj, FunctionType):
+                try:
+                    return reduce(obj)
+                except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy
+                    return reduce(_with_string_annotations(obj))
+        return reduce(obj)
 
 
 def dumps(value: object) -> bytes:

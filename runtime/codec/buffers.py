@@ -9,15 +9,16 @@ numpy is imported only when a numpy value is encountered.
 
 from __future__ import annotations
 
+import itertools
 import math
 import re
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
 
-from .extensions import Code, TakeApart
+from .extensions import Code, NeedsPickle, TakeApart
 
 if TYPE_CHECKING:
     import numpy as np
@@ -32,6 +33,10 @@ OUT_OF_BAND = 65536
 EMPTY_ITEMS_MAX = 65536
 """Maximum length of an array of zero-size items, which the message size does not limit."""
 
+_SAMPLE = 16
+"""Items of a container that `has_large_buffer` looks at."""
+
+_MAY_HOLD_BYTES = frozenset({bytes, list, dict})
 _SCALARS = frozenset({type(None), bool, int, float, str})
 _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 
@@ -47,12 +52,27 @@ def has_large_buffer(frame: object) -> bool:
         if kind in _SCALARS:
             continue
         if kind is dict:
-            inner: Iterable[object] = cast("dict[object, object]", item).values()
+            inner: Collection[object] = cast("dict[object, object]", item).values()
         else:
             inner = cast("Sequence[object]", item) if kind is list or kind is tuple else (item,)
-        for part in inner:
+        for part in inner if len(inner) <= _SAMPLE else itertools.islice(inner, _SAMPLE):
             if type(part) not in _SCALARS and _size(part) >= OUT_OF_BAND:
                 return True
+    return False
+
+
+def has_large_bytes(value: object) -> bool:
+    """Return whether `value`, or a list or dict in it at any depth, holds bytes to send out of band."""
+    waiting: list[Any] = [value]
+    while waiting:
+        item = waiting.pop()
+        kind = item.__class__
+        if kind is bytes and len(item) >= OUT_OF_BAND:
+            return True
+        if kind is list or kind is dict:
+            inner = item.values() if kind is dict else item
+            if not _MAY_HOLD_BYTES.isdisjoint(map(type, inner)):
+                waiting += inner
     return False
 
 
@@ -77,7 +97,7 @@ def take_apart_buffer(cls: type, bulk: BlockEncoder) -> TakeApart | None:
     if cls is numpy.ndarray:
         return Code.NDARRAY, lambda value: _array_parts(value, bulk)
     if issubclass(cls, numpy.generic):
-        return Code.SCALAR, lambda value: [_dtype_parts(value.dtype), value.tobytes()]
+        return Code.SCALAR, _scalar_parts
     return None
 
 
@@ -122,9 +142,15 @@ def _memoryview(format: Any, shape: list[int], readonly: bool, data: bytes | mem
     return cast("memoryview", flat)
 
 
+def _scalar_parts(scalar: np.generic) -> list[object]:
+    if scalar.dtype.hasobject:
+        raise NeedsPickle("a numpy record of Python objects cannot travel without pickle: send a tuple")
+    return [_dtype_parts(scalar.dtype), scalar.tobytes()]
+
+
 def _array_parts(array: np.ndarray[Any, Any], bulk: BlockEncoder) -> list[object]:
     if array.dtype.hasobject:
-        raise CodecError("a numpy array of Python objects cannot travel; send a list")
+        raise NeedsPickle("a numpy array of Python objects cannot travel without pickle: send a list")
     numpy = _numpy()
     by_columns = array.flags.f_contiguous and not array.flags.c_contiguous
     flat = numpy.ascontiguousarray(array.reshape(-1, order="F" if by_columns else "C"))

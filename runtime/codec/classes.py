@@ -6,6 +6,7 @@ from ringcast.errors import CodecError
 
 from ...actors.actor import imported_types
 from ...actors.naming import find_class, import_class
+from .scripts import adopted, script_class
 
 
 class ClassResolver:
@@ -22,15 +23,28 @@ class ClassResolver:
         self._own_only = own_only
         self._classes: dict[str, type] = {}
 
-    def resolve(self, name: str) -> type:
-        """Return the class with this wire name; raise `CodecError` if it is unknown or not allowed."""
+    def resolve(self, name: str, definition: bytes | None = None) -> type:
+        """Return the class with this wire name; raise `CodecError` if it is unknown or not allowed.
+
+        Args:
+            name: The wire name.
+            definition: For a class of the sender's script, its definition; see `scripts`.
+        """
         found = self._classes.get(name)
         if found is None:
-            found = import_class(name) if self._may_import else find_class(name)
+            found = find_class(name)
+            if found is None and definition is not None and self._may_import:
+                return script_class(name, definition)
+            if found is None and not self._own_only and (latest := adopted.get(name)):
+                return latest  # not cached, because the script may be edited and run again
+            if found is None and self._may_import:
+                found = import_class(name)
+            if found is None and "[" in name:  # a generic pydantic model that this process has not parametrized
+                return self.resolve(name.partition("[")[0])
             if found is None:
                 raise CodecError(
                     f"a value of class {name!r} was received, but is not known here: import its module on this node "
-                    "too (and install it, if need be)"
+                    f"too (and install it, if need be); if the class was moved or renamed, add @named({name!r}) to it"
                 )
             if self._own_only and not _is_own(found):
                 raise CodecError(
@@ -39,6 +53,10 @@ class ClassResolver:
                 )
             self._classes[name] = found
         return found
+
+    def is_settled(self, name: str) -> bool:
+        """Return whether `resolve` will always give the same class for this name."""
+        return name in self._classes
 
 
 def _is_own(cls: type) -> bool:

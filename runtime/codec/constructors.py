@@ -26,9 +26,9 @@ from ringcast.values import dataclass
 
 from ...actors.naming import wire_name
 from ...actors.signatures import signature
-from .exceptions import check_fields, content_of_error
+from .error_parts import check_fields, content_of_error
 from .extensions import Code
-from .records import check_names, derives, fields_of, is_namedtuple, put_together_record
+from .records import check_names, derives, fields_of, namedtuple_items, put_together_record
 
 __all__ = ["construct_error", "construct_record"]
 
@@ -197,9 +197,6 @@ def _call(cls: type[Any], values: Values, positional: int = 0) -> Any:
 def _dataclass(cls: type[Any], content: Any) -> object:
     fields = fields_of(cls)
     check_names(content)
-    if cls.__dictoffset__ == 0 and not fields.keys() >= content.keys():
-        [unknown, *_] = content.keys() - fields.keys()
-        raise CodecError(f"{wire_name(cls)} has no field {unknown!r} here: is this node older?")
     form = _constructor_of(cls)
     renamed = form.renamed
     given = {name: value for name, value in content.items() if name in fields and fields[name].init}
@@ -219,10 +216,7 @@ def _dataclass(cls: type[Any], content: Any) -> object:
 
 
 def _namedtuple(cls: type[Any], content: Any) -> object:
-    items: object = content[0]
-    if not is_namedtuple(cls) or not isinstance(items, list) or len(cast("list[object]", items)) != len(cls._fields):
-        raise CodecError(f"{cls!r} is not a named tuple with the received fields here")
-    received: Values = dict(zip(cls._fields, cast("list[object]", items), strict=True))
+    received: Values = dict(zip(getattr(cls, "_fields", ()), namedtuple_items(cls, content[0]), strict=True))
     made = _construct_checked(cls, received, partial(_call, cls))
     form = _constructor_of(cls)
     if not form.is_variadic:
@@ -336,10 +330,8 @@ def _struct(cls: type[Any], content: Any) -> object:
     if not derives(cls, "msgspec", "Struct"):
         raise CodecError(f"{cls!r} is not a msgspec Struct here")
     check_names(content)
-    if not set(cls.__struct_fields__) >= content.keys():
-        [unknown, *_] = content.keys() - set(cls.__struct_fields__)
-        raise CodecError(f"{wire_name(cls)} has no field {unknown!r} here: is this node older?")
-    return _construct_checked(cls, content, partial(_converted, cls))
+    known = {name: value for name, value in content.items() if name in cls.__struct_fields__}
+    return _construct_checked(cls, known, partial(_converted, cls))
 
 
 def _converted(cls: type[Any], values: Values) -> Any:

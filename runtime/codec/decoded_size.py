@@ -40,7 +40,7 @@ _LENGTHS: Final = {
 }
 """Header layouts of the msgpack types that have a length field, by first byte."""
 
-_SETS: Final = frozenset({Code.SET, Code.FROZENSET})
+_SETS: Final = frozenset({Code.SET, Code.FROZENSET, Code.CONTAINER})  # no container takes more than a set
 _FIXED_EXTENSIONS: Final = {0xD4: 1, 0xD5: 2, 0xD6: 4, 0xD7: 8, 0xD8: 16}
 
 

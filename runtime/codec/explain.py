@@ -8,10 +8,15 @@ because it runs only after an error.
 from __future__ import annotations
 
 import reprlib
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from types import ModuleType
 from typing import Any, cast
 
 from ringcast.errors import CodecError
+
+from .local_objects import local_reason
+from .records import slot_names, slot_values
 
 TOO_DEEP = "it is nested too deeply, or contains itself"
 ACTOR_REFUSED = "an actor cannot travel, only references to it: pass `self.context.me` instead of `self`"
@@ -41,7 +46,12 @@ def explain(value: object, root: str, refusal: Callable[[object], str | None]) -
                 path, value, reason = path + step, part, refused
                 break
         else:
-            break
+            # Pickle may skip any attribute, so one is at fault only if it fails for the same reason as its owner.
+            hidden = ((step, part) for step, part in _other_parts(value, reason) if id(part) not in above)
+            found = next(((step, part) for step, part in hidden if refusal(part) == reason), None)
+            if found is None:
+                break
+            path, value = path + found[0], found[1]
     if reason == TOO_DEEP:  # no single part is at fault, so name the root
         path = root
     return CodecError(f"{path} cannot travel: {reason}", path)
@@ -72,16 +82,28 @@ def parts_of(value: Any) -> Iterator[tuple[str, object]]:
         yield from _attributes(value)
     elif names := _field_names(value):
         yield from _attributes(value, names)
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, list | tuple | deque):
         yield from ((f"[{index}]", item) for index, item in enumerate(cast("Iterable[object]", value)))
     elif isinstance(value, set | frozenset):
         yield from ((f"<element {_short(item)}>", item) for item in cast("Iterable[object]", value))
 
 
+def _other_parts(value: object, reason: str) -> Iterator[tuple[str, object]]:
+    """Yield the attributes of an object that is not itself named by `reason`, or the items of an object array."""
+    kind = type(value)
+    is_at_fault = reason == TOO_DEEP or f"{kind.__qualname__} cannot" in reason or local_reason(kind)
+    if is_at_fault or isinstance(value, type | ModuleType) or hasattr(kind, "__class_options__"):
+        return
+    if (kind.__module__, kind.__name__) == ("numpy", "ndarray") and cast("Any", value).dtype.hasobject:
+        yield from ((f".flat[{index}]", item) for index, item in enumerate(cast("Any", value).flat))
+    attributes = {**getattr(value, "__dict__", {}), **slot_values(value, slot_names(kind))}
+    yield from ((f".{name}", part) for name, part in attributes.items())
+
+
 def _field_names(value: Any) -> Iterable[str]:
     """Return the names of a record's fields; none for anything else, and for classes themselves."""
     for marker in ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__", "_fields"):
-        if not isinstance(value, type) and hasattr(value, marker):
+        if hasattr(value.__class__, marker):
             return cast("Iterable[str]", getattr(value, marker))
     return ()
 

@@ -26,6 +26,10 @@ TakeApart = tuple[int, Callable[[Any], object]]
 """An encoder: an extension code, and the function that returns a value's parts."""
 
 
+class NeedsPickle(Exception):
+    """Raised by an encoder for a value that only pickle can serialize. The message says why."""
+
+
 class Code(enum.IntEnum):
     """Extension codes. They are part of the wire protocol: add new ones, but never change one."""
 
@@ -47,6 +51,8 @@ class Code(enum.IntEnum):
     RANGE = 15
     SLICE = 16
     PATH = 17
+    CONTAINER = 18
+    """A container of `collections`."""
 
     ENUM = 32
     DATACLASS = 33

@@ -4,14 +4,14 @@ cloudpickle is used, so that functions and classes from notebooks can be sent. S
 version (see `bytecode`). Four kinds of objects get special handling:
 
 * A ref is sent as its parts, and bound to the node that loads it.
-* A class from an importable script is sent by name rather than by value, so that it keeps its identity.
-* An exception of a by-value class is rebuilt as in `exceptions`, regardless of its constructor's signature.
-* Actors, open files, and asyncio events and queues are rejected, because a copy would be detached from the original.
+* A class from an importable script (see `scripts`) or with `named` is sent by name, so that it keeps its identity.
+* An exception is rebuilt as in `error_parts`, regardless of its constructor's signature.
+* Actors and `local_objects` are rejected, because a copy would be detached from the original.
 """
 
 from __future__ import annotations
 
-import asyncio
+import copyreg
 import functools
 import io
 import pickle
@@ -21,29 +21,69 @@ from typing import Any, cast
 from ringcast.errors import CodecError
 
 from ...actors.bytecode import stamped, unstamped
-from ...actors.naming import MAIN_MODULES, import_class, travels_by_value, wire_name
-from .exceptions import reduce_error
+from ...actors.naming import (
+    RenamingUnpickler,
+    find_class,
+    given_names,
+    import_class,
+    importable_name,
+    wire_name,
+)
+from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
+from .local_objects import local_reason
+from .scripts import adopted, definition_of, script_class, script_name
 
-_SIGNALS = (asyncio.Event, asyncio.Queue)
-_IN_MEMORY = (io.BytesIO, io.StringIO)
+_BUILT_WITH_ARGUMENTS = (str, bytes, int, float, tuple, frozenset)
+"""Types whose subclasses often have a constructor that does not accept what pickle passes to it."""
 
 
-def dumps(value: object, ref_type: type, ref_to_wire: Callable[[Any], list[Any]], actor_type: type | None) -> bytes:
-    """Pickle `value`.
+class _Segments(list[bytes | memoryview]):
+    """A pickler's output, in which each large buffer of an array or table is an uncopied view."""
+
+    def write(self, data: bytes | bytearray | pickle.PickleBuffer) -> None:
+        self.append(data.raw() if isinstance(data, pickle.PickleBuffer) else bytes(data))
+
+
+def dump_segments(
+    value: object,
+    ref_type: type,
+    ref_to_wire: Callable[[Any], list[Any]],
+    actor_type: type | None,
+    sends_scripts: bool,
+) -> list[bytes | memoryview]:
+    """Pickle `value`, and return the pickle in consecutive segments; see `segments`.
 
     Raises:
         CodecError: If it contains an unpicklable or rejected object, such as an actor or an open file.
     """
-    target = io.BytesIO()
+    segments = _Segments()
     try:
-        _pickler_class()(target, ref_type, ref_to_wire, actor_type).dump(value)
+        _pickler_class()(segments, ref_type, ref_to_wire, actor_type, sends_scripts).dump(value)
     except CodecError:
         raise
     except Exception as error:
         kind = type(value)
         raise CodecError(f"a {kind.__module__}.{kind.__qualname__} cannot be pickled: {error}") from error
-    return stamped(target.getvalue())
+    for segment in segments:
+        if isinstance(segment, bytes) and (with_stamp := stamped(segment)) is not segment:
+            return [with_stamp[: -len(segment)], *segments]
+    return segments
+
+
+def _check_constructor(value: object) -> None:
+    """Raise `CodecError` for an instance of a str, int or tuple subclass that pickle can save but not rebuild."""
+    if isinstance(value, _BUILT_WITH_ARGUMENTS) and type(cast("object", value)) not in copyreg.dispatch_table:
+        instance = cast("object", value)
+        try:
+            reduced = instance.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+            if not isinstance(reduced, str):
+                reduced[0](*reduced[1])
+        except Exception as error:
+            raise CodecError(
+                f"a {type(instance).__qualname__} cannot be rebuilt from its pickle ({error}): make its "
+                "`__getnewargs__` or `__reduce__` match its constructor"
+            ) from error
 
 
 def loads(data: bytes, ref_from_wire: Callable[[list[Any]], object]) -> object:
@@ -86,35 +126,41 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
     class Pickler(ByValuePickler):
         def __init__(
             self,
-            target: io.BytesIO,
+            target: _Segments,
             ref_type: type,
             ref_to_wire: Callable[[Any], list[Any]],
             actor_type: type | None,
+            sends_scripts: bool,
         ) -> None:
             cast("Any", super()).__init__(target, protocol=pickle.HIGHEST_PROTOCOL)
             self._ref_type = ref_type
             self._ref_to_wire = ref_to_wire
             self._refused = () if actor_type is None else (actor_type,)
+            self._sends_scripts = sends_scripts
+            self._checked: set[type] = set()
 
-        def persistent_id(self, obj: object) -> tuple[str, object] | None:
+        def persistent_id(self, obj: object) -> tuple[object, object] | None:
             if isinstance(obj, type):
-                if obj.__module__ in MAIN_MODULES and not travels_by_value(obj):
-                    return "class", wire_name(obj)
+                if self._sends_scripts and (name := script_name(obj)):
+                    return (name, definition_of(obj)), wire_name(obj)  # release 0.1.0 reads only the second item
+                if (obj in given_names or script_name(obj)) and (name := importable_name(obj)):
+                    return "class", name
             elif isinstance(obj, self._ref_type):
                 return "ref", self._ref_to_wire(obj)
-            else:
-                refuse_detached(obj, self._refused)
             return None
 
         def reducer_override(self, obj: object) -> Any:
-            if isinstance(obj, BaseException) and travels_by_value(type(obj)):
-                return reduce_error(obj)
-            return cast("Any", super()).reducer_override(obj)
+            if type(obj) not in self._checked:
+                self._checked.add(type(obj))
+                if reason := ACTOR_REFUSED if isinstance(obj, self._refused) else local_reason(type(obj)):
+                    raise CodecError(reason)
+                _check_constructor(obj)
+            return reduce_error(obj) if isinstance(obj, BaseException) else super().reducer_override(obj)
 
     return cast("Callable[..., pickle.Pickler]", Pickler)
 
 
-class _Unpickler(pickle.Unpickler):
+class _Unpickler(RenamingUnpickler):
     def __init__(self, data: bytes, ref_from_wire: Callable[[list[Any]], object]) -> None:
         super().__init__(io.BytesIO(data))
         self._ref_from_wire = ref_from_wire
@@ -123,7 +169,9 @@ class _Unpickler(pickle.Unpickler):
         kind, what = pid
         if kind == "ref":
             return self._ref_from_wire(what)
-        found = import_class(what)
+        if kind != "class":
+            return script_class(*kind)
+        found = find_class(what) or adopted.get(what) or import_class(what)
         if found is None:
             raise CodecError(f"class {what!r} is not known on this node: import its module there")
         return found

@@ -2,7 +2,10 @@
 
 A record is sent as its class's wire name and its fields. Dataclasses, named tuples and models are restored without
 running the constructor, which already ran at the sender. A class may gain a field with a default while other nodes run
-the older version. A field that the receiver cannot store is an error. Clients' records are built by `constructors`.
+the older version. The receiver drops a field that it cannot store. Clients' records are built by `constructors`.
+
+An optional third part, which release 0.1.0 ignores, is a dict of *extras*: ``attributes`` that are neither fields nor
+in a dataclass's ``__dict__``, the ``value`` of an open enum's member, and the ``definition`` of a script's class.
 
 A class that customizes pickling (``__reduce__``, ``__getstate__``) or extends a built-in container is not a record,
 because its fields do not fully describe it. pydantic and msgspec are used only if the process has already imported
@@ -25,27 +28,109 @@ from typing import Any, cast
 from ringcast.errors import CodecError
 from ringcast.values import dataclass, state
 
-from ...actors.naming import find_class, travels_by_value, wire_name
+from ...actors.naming import fallback_name, importable_name, wire_name
 from .extensions import Code, TakeApart
 
 COMBINATIONS_MAX = 10_000
 """Maximum combinations of one `enum.Flag` that peers may make this process cache."""
 
 _BUILT_IN = (int, float, complex, str, bytes, bytearray, tuple, list, dict, set, frozenset)
+_TYPE_ARGUMENTS = "__orig_class__"
+"""The attribute that `typing` sets on an instance created as ``Page[int](…)``. It is not sent."""
+
 _NAMES = frozenset({str})
 _PLAIN_STATES = (object.__getstate__, getattr(dataclasses, "_dataclass_getstate", None), state)
 
 
-def take_apart_record(cls: type[Any]) -> TakeApart | None:
-    """Return the encoder for `cls`, or None if it is not a record class that can be found by name."""
+def name_in_messages(cls: type[Any], *, has_pickle: bool) -> str | None:
+    """Return the class name under which a record or exception is sent; None if it has to be pickled."""
+    name = importable_name(cls)
+    if name is not None or has_pickle:
+        return name
+    if derives(cls, "pydantic", "BaseModel") and (generic := cls.__pydantic_generic_metadata__["origin"]):
+        return name_in_messages(generic, has_pickle=False)  # `Page[int](…)` equals `Page(…)`
+    return fallback_name(cls)
+
+
+def take_apart_record(cls: type[Any], name: str) -> TakeApart | None:
+    """Return the encoder that sends instances of `cls` under `name`, or None if it is not a record class."""
     parts = content_of(cls)
-    if parts is None or travels_by_value(cls):
-        return None
-    name = wire_name(cls)
-    if find_class(name) is not cls:
+    if parts is None:
         return None
     code, content = parts
+    if extras := _extras_of(code, cls):
+        return code, lambda value: [name, content(value), more] if (more := extras(value)) else [name, content(value)]
     return code, lambda value: [name, content(value)]
+
+
+def _extras_of(code: int, cls: type[Any]) -> Callable[[Any], dict[str, object]] | None:
+    """Return a function that gives a record's extras, or None if instances of `cls` have none."""
+
+    def attributes(found: dict[str, object]) -> dict[str, object]:
+        found.pop(_TYPE_ARGUMENTS, None)
+        return {"attributes": found} if found else {}
+
+    if code == Code.DATACLASS and (slots := _other_slots(cls)):
+        return lambda value: attributes(slot_values(value, slots))
+    if code == Code.STRUCT and cls.__struct_config__.dict:
+        return lambda value: attributes(dict(value.__dict__))
+    if code == Code.ENUM and cls._missing_.__module__ != "enum":  # it may have added the member at the sender only
+        return lambda member: {"value": member._value_} if isinstance(member._value_, str | int) else {}
+    return None
+
+
+def record_builder(code: int, cls: type[Any]) -> Callable[[Any], object]:
+    """Return `put_together_record` for one class, with a shortcut for dataclasses that have the expected fields."""
+    general = functools.partial(_PUT_TOGETHER[code], cls)
+    if code != Code.DATACLASS:
+        return general
+    layout = _layout_of(cls)
+    names, new = frozenset(layout.fields), object.__new__
+
+    def into_dict(content: dict[str, object]) -> object:
+        if type(content) is not dict or content.keys() != names:
+            return general(content)
+        record = new(cls)
+        record.__dict__.update(content)
+        return record
+
+    def into_slots(content: dict[str, object]) -> object:
+        if type(content) is not dict or content.keys() != names:
+            return general(content)
+        record = new(cls)
+        for name, set_slot in setters:
+            set_slot(record, content[name])
+        return record
+
+    setters = [(name, inspect.getattr_static(cls, name).__set__) for name in layout.slots]
+    return into_slots if layout.slots == names else into_dict if keeps_all_in_dict(cls) else general
+
+
+def restore_attributes(record: object, attributes: dict[str, object]) -> None:
+    """Set the ``attributes`` of a record's extras, except those for which its class has no room."""
+    check_names(attributes)
+    slots = slot_names(type(record))
+    for name, value in attributes.items():
+        if name in slots:
+            object.__setattr__(record, name, value)
+        elif hasattr(record, "__dict__"):
+            vars(record)[name] = value
+
+
+def check_nothing_dropped(code: int, cls: type[Any], content: Any) -> None:
+    """Raise `CodecError` if `cls` has no room for a field of a stored record, which the next save would lose."""
+    dropped: Any = ()
+    if code == Code.DATACLASS and cls.__dictoffset__ == 0:
+        dropped = content.keys() - fields_of(cls).keys()
+    elif code == Code.STRUCT:
+        dropped = content.keys() - set(cls.__struct_fields__)
+    elif code == Code.NAMEDTUPLE:
+        dropped = range(len(cls._fields), len(content[0]))
+    if dropped:
+        raise CodecError(
+            f"{wire_name(cls)} has no field {min(dropped)!r} here: run the newer code on this node too, or raise "
+            "`schema` and convert the record in `migrate`"
+        )
 
 
 def put_together_record(code: int, cls: type[Any], content: Any) -> object:
@@ -57,7 +142,7 @@ def content_of(cls: type[Any]) -> TakeApart | None:
     """Return an encoder for the fields of `cls` without the class name, or None if it is not a record class."""
     if issubclass(cls, enum.Enum):
         by_value = issubclass(cls, enum.Flag)  # flag combinations have no names
-        return Code.ENUM, operator.attrgetter("value" if by_value else "name")
+        return Code.ENUM, operator.attrgetter("value") if by_value else _member_content
     if derives(cls, "pydantic", "BaseModel"):
         return Code.MODEL, lambda value: value.__getstate__()
     if derives(cls, "msgspec", "Struct"):
@@ -69,9 +154,15 @@ def content_of(cls: type[Any]) -> TakeApart | None:
     return None
 
 
+def _member_content(member: enum.Enum) -> object:
+    """Return an enum member's name, or ``[value]`` for one that ``_missing_`` has created."""
+    name = getattr(member, "_name_", "")
+    return name if type(member)._member_map_.get(name) is member else [member._value_]
+
+
 def is_namedtuple(cls: type[Any]) -> bool:
     """Return whether `cls` is a named tuple class without custom pickling."""
-    return _is_pickled_plainly(cls) and "_fields" in dir(cls) and issubclass(cls, tuple)
+    return _is_pickled_plainly(cls) and hasattr(cls, "_fields") and issubclass(cls, tuple)
 
 
 def derives(cls: type[Any], module: str, name: str) -> bool:
@@ -97,6 +188,24 @@ def _slots(cls: type[Any]) -> list[str]:
     return [name for name in names if isinstance(inspect.getattr_static(cls, name, None), MemberDescriptorType)]
 
 
+def slot_names(cls: type[Any]) -> list[str]:
+    """Return the attribute names of the ``__slots__`` of a class and all its bases."""
+    members = (item for base in cls.__mro__ if "__slots__" in vars(base) for item in vars(base).items())
+    return [name for name, member in members if isinstance(member, MemberDescriptorType)]
+
+
+def slot_values(value: object, slots: list[str]) -> dict[str, object]:
+    """Return the values of those `slots` that are set."""
+    try:
+        return {name: getattr(value, name) for name in slots}
+    except AttributeError:
+        return {name: getattr(value, name) for name in slots if hasattr(value, name)}
+
+
+def _other_slots(cls: type[Any]) -> list[str]:
+    return [name for name in slot_names(cls) if name not in cls.__dataclass_fields__]
+
+
 def keeps_all_in_dict(cls: type[Any]) -> bool:
     """Return whether a dataclass stores all its fields in ``__dict__``."""
     return cls.__dictoffset__ != 0 and not _slots(cls)
@@ -109,6 +218,7 @@ def is_frozen_record(cls: type[Any]) -> bool:
         and cast("Any", cls).__dataclass_params__.frozen
         and _has_only_fields(cls)
         and keeps_all_in_dict(cls)
+        and not _other_slots(cls)
         and not any(
             isinstance(member, functools.cached_property) for base in cls.__mro__ for member in vars(base).values()
         )
@@ -117,14 +227,14 @@ def is_frozen_record(cls: type[Any]) -> bool:
 
 def _dataclass_content(cls: type[Any]) -> Callable[[Any], object]:
     slots = _slots(cls)
-    has_dict = cls.__dictoffset__ != 0
+    if cls.__dictoffset__ == 0:
+        return lambda value: slot_values(value, slots)
+    if not slots and not hasattr(cls, "__class_getitem__"):
+        return vars
 
     def content(value: Any) -> dict[str, object]:
-        found: dict[str, object] = dict(cast("dict[str, object]", vars(value))) if has_dict else {}
-        found.pop("__orig_class__", None)  # set by `typing` on instances created as `Page[int](…)`
-        for name in slots:
-            if hasattr(value, name):
-                found[name] = getattr(value, name)
+        found: dict[str, object] = value.__dict__ | slot_values(value, slots)
+        found.pop(_TYPE_ARGUMENTS, None)
         return found
 
     return content
@@ -133,11 +243,14 @@ def _dataclass_content(cls: type[Any]) -> Callable[[Any], object]:
 def _enum(cls: type[Any], content: Any) -> object:
     if not issubclass(cls, enum.Enum):
         raise CodecError(f"{cls!r} is not an Enum here")
+    if isinstance(content, str):
+        return cls[content]
+    [value] = cast("list[object]", content) if isinstance(content, list) else [content]
     known = cls._value2member_map_
-    if issubclass(cls, enum.Flag) and len(known) > COMBINATIONS_MAX and content not in known:
+    if len(known) > COMBINATIONS_MAX and value not in known:
         # Python caches combinations permanently; newer versions cache even those with unknown bits.
         raise CodecError(f"more than {COMBINATIONS_MAX} combinations of {wire_name(cls)} have come")
-    return cls[content] if isinstance(content, str) else cls(content)
+    return cls(value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,8 +301,6 @@ def _dataclass(cls: type[Any], content: dict[str, object]) -> object:
                 object.__setattr__(record, name, value)
             elif attributes is not None:
                 attributes[name] = value
-            else:
-                raise CodecError(f"{wire_name(cls)} has no field {name!r} here: is this node older?")
     if not content.keys() >= layout.fields.keys():
         for name, field in layout.fields.items():
             if name not in content:
@@ -215,13 +326,22 @@ def _set_default(record: object, field: dataclasses.Field[Any]) -> None:
     object.__setattr__(record, field.name, value)
 
 
+def namedtuple_items(cls: type[Any], items: Any) -> list[object]:
+    """Fit received items to a named tuple class: drop those beyond its fields, and fill in missing defaults."""
+    received = cast("list[object]", items)
+    if type(received) is not list or not is_namedtuple(cls):
+        raise CodecError(f"{cls!r} is not a named tuple with the received fields here")
+    try:
+        return received[: len(cls._fields)] + [cls._field_defaults[name] for name in cls._fields[len(received) :]]
+    except KeyError:
+        raise CodecError(f"{cls!r} is not a named tuple of {len(received)} fields here") from None
+
+
 def _namedtuple(cls: type[Any], content: Any) -> object:
     items, attributes = content
     if attributes is not None:
         check_names(attributes)
-    if not is_namedtuple(cls) or len(items) != len(cast("Any", cls)._fields):
-        raise CodecError(f"{cls!r} is not a named tuple of {len(items)} fields here")
-    record = cast("object", cast("Any", tuple).__new__(cls, items))
+    record = cast("object", cast("Any", tuple).__new__(cls, namedtuple_items(cls, items)))
     if attributes:
         vars(record).update(attributes)
     return record
@@ -247,7 +367,12 @@ def _struct(cls: type[Any], content: dict[str, Any]) -> object:
     if not derives(cls, "msgspec", "Struct"):
         raise CodecError(f"{cls!r} is not a msgspec Struct here")
     check_names(content)
-    return cls(**content)
+    known = {name: content[name] for name in cls.__struct_fields__ if name in content}
+    struct = cls(**known)
+    if hasattr(cls, "__post_init__"):  # it has run at the sender too, and must not convert a field twice
+        for name, value in known.items():
+            sys.modules["msgspec"].structs.force_setattr(struct, name, value)
+    return struct
 
 
 _PUT_TOGETHER: MappingProxyType[int, Callable[[type, Any], object]] = MappingProxyType(

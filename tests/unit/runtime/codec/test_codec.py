@@ -35,8 +35,9 @@ from ringcast.actors.naming import wire_name
 from ringcast.errors import CodecError
 from ringcast.runtime.codec import codec as codec_module
 from ringcast.runtime.codec.buffers import OUT_OF_BAND
-from ringcast.runtime.codec.codec import MAX_DEPTH, Codec
+from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.extensions import Code
+from ringcast.runtime.codec.nesting import MAX_DEPTH
 
 ROOT = pathlib.Path(__file__).resolve().parents[4]
 

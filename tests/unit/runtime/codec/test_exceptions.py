@@ -14,7 +14,8 @@ import pytest
 
 from ringcast.errors import CallError, CallTimeout, Certainty, CodecError, RemoteError, RingcastError
 from ringcast.runtime.codec.codec import Codec
-from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire, put_together_error
+from ringcast.runtime.codec.error_parts import put_together_error
+from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire
 
 
 @pytest.fixture

@@ -1,0 +1,23 @@
+"""The names that release 0.1.0 gave to ringcast's own classes. Messages, pickles and stored data still use them."""
+
+from __future__ import annotations
+
+_STORE_CLASSES = ("Claim", "Claimed", "Outcome", "PromptStore", "Reply", "Store", "Told", "Write", "Written")
+
+CURRENT_NAMES = {
+    "ringcast.discovery.dns:Dns": "ringcast:Dns",
+    "ringcast.discovery.multicast:Zeroconf": "ringcast:Zeroconf",
+    "ringcast.discovery.source:Seeds": "ringcast:Seeds",
+    "ringcast.runtime.client:Client": "ringcast:Client",
+    "ringcast.runtime.dead:DeadLetter": "ringcast:DeadLetter",
+    "ringcast.runtime.guard:ActorName": "ringcast:ActorName",
+    "ringcast.runtime.guard:Authorize": "ringcast:Authorize",
+    "ringcast.runtime.node:Node": "ringcast:Node",
+    "ringcast.runtime.register:HasEnded": "ringcast.runtime.registry.registry:HasEnded",
+    "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.supervisor_side:TooManyRestarts",
+    **{f"ringcast.runtime.stores.port:{name}": f"ringcast.runtime.stores:{name}" for name in _STORE_CLASSES},
+}
+"""Where each class that has moved is imported from today, by its released name."""
+
+RELEASED_NAMES = {current.partition(":")[2]: released for released, current in CURRENT_NAMES.items()}
+"""The released names, by the bare name that the class has today."""

@@ -1,0 +1,350 @@
+"""`Decoder`: the half of the codec that turns bytes into values.
+
+Input is never trusted. `unpack` raises only `CodecError`, and imports no module unless pickle is allowed. A decoded
+value takes at most `EXPANSION` times its packed size, and briefly eight times more for nested extensions. To ensure
+this, declared lengths are checked before allocation (see `msgpack_check`) and each extension's parts are type-checked.
+`Bounds` sets tighter limits for non-members.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Any, cast
+
+import msgpack
+
+from ringcast.errors import CodecError
+
+from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
+from . import extensions, pickles
+from .bounds import Bounds
+from .buffers import (
+    BUFFER_CODES,
+    put_together_buffer,
+    put_together_bytes,
+)
+from .classes import ClassResolver
+from .constructors import construct_error, construct_record
+from .containers import put_together_container
+from .decoded_size import weigh
+from .error_parts import put_together_error
+from .explain import TOO_DEEP
+from .extensions import PARTS, Code
+from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
+from .outdated import outdated
+from .records import (
+    RECORD_CODES,
+    check_nothing_dropped,
+    put_together_record,
+    record_builder,
+    restore_attributes,
+)
+from .segments import Buffer, joined
+from .unpacker import FrameUnpacker, may_declare_long_list
+
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
+_Unpacker, _unpackb = _msgpack.Unpacker, _msgpack.unpackb
+
+_STACK_LEVELS = 8
+"""Levels decoded by `unpackb`, which is fast but uses the C stack. Deeper levels use an Unpacker on the heap."""
+
+MAX_FRAME_BYTES = 1 << 27
+"""Default limit on the bytes that a link buffers for one frame. Out-of-band buffers do not count."""
+
+_READ_SIZE = 1 << 14
+"""Initial buffer size of an unpacker in bytes; msgpack's default is 1 MiB."""
+
+Substitute = Callable[[int, Any, CodecError], object]
+"""Takes the code, the parts and the error of an extension that cannot be rebuilt; returns a replacement or raises."""
+
+
+class Decoder:
+    """Unpacks values and frames. Not thread-safe.
+
+    Attributes:
+        failure: Why part of the last frame could not be decoded, or None. An unknown class must not break the link, so
+            the hooks of `unpacker` substitute None for the value and record the error here. Call `take_failure` after
+            reading each frame and before using it. `unpack` raises the error instead.
+    """
+
+    def __init__(
+        self, allow_pickle: bool, ref_from_wire: Callable[[list[Any]], object], actor_type: type | None, bounds: Bounds
+    ) -> None:
+        """See `Codec`."""
+        self.failure: CodecError | None = None
+        self._allow_pickle = allow_pickle
+        self._ref_from_wire = ref_from_wire
+        self._actor_type = actor_type
+        self._classes = ClassResolver(may_import=allow_pickle, own_only=bounds.is_for_own_classes)
+        self._decode_depth = 0
+        self._bounds = bounds
+        self._unchecked_bytes = SMALL if bounds == Bounds() else -1  # payloads up to this size need no `admit`
+        self._nested_left = 0  # bytes that further nested payloads may have
+        self._substitute: Substitute | None = None
+        self._is_stored = False
+        self._received: Sequence[Buffer] = ()
+        self._put_together: dict[int, Callable[[Any], object]] = {
+            **extensions.PUT_TOGETHER,
+            **{code: self._record_reader(code) for code in RECORD_CODES},
+            **{code: _buffer_reader(code) for code in BUFFER_CODES},
+            Code.CONTAINER: put_together_container,
+            Code.EXCEPTION: self._error,
+            Code.APART: self._received_buffer,
+            Code.BYTES_APART: self._bytes_apart,
+            Code.REF: ref_from_wire,
+            Code.PICKLE: self._unpickle,
+            Code.CLASS: self._class_from,
+        }
+        if bounds.hashed is not None:
+            for code in (Code.SET, Code.FROZENSET):
+                self._put_together[code] = self._set_reader(self._put_together[code])
+
+    def unpack(self, data: bytes | memoryview) -> Any:
+        """Decode the output of `pack`.
+
+        Raises:
+            CodecError: If `data` is malformed, or names a class that this node does not have.
+        """
+        self.failure = None
+        try:
+            self.admit(data)
+            value = self._unpack_at(0, data, is_admitted=True)
+        except CodecError:
+            self.failure = None
+            raise
+        except Exception as error:
+            raise self.take_failure() or CodecError(f"the received bytes are not a packed value: {error!r}") from error
+        if self.failure is not None:
+            raise cast("CodecError", self.take_failure())
+        return value
+
+    def unpack_leniently(self, data: bytes, substitute: Substitute) -> Any:
+        """Decode like `unpack`, but let `substitute` replace each extension that cannot be rebuilt."""
+        self._substitute = substitute
+        try:
+            return self.unpack(data)
+        finally:
+            self._substitute = None
+
+    def unpack_stored(self, data: bytes, *, for_migration: bool = False) -> Any:
+        """Decode stored state, in which no field may be dropped.
+
+        Args:
+            data: The output of `pack`.
+            for_migration: Whether records that cannot be rebuilt become plain data; see `outdated`.
+        """
+        self._is_stored = True
+        try:
+            return self.unpack_leniently(data, outdated) if for_migration else self.unpack(data)
+        finally:
+            self._is_stored = False
+
+    def unpack_parts(self, head: bytes | memoryview, buffers: Sequence[Buffer]) -> Any:
+        """Decode the output of `pack_parts`, reusing `buffers` without copying.
+
+        A bytes or bytearray value is the buffer itself if the types match. A numpy array or memoryview shares the
+        buffer's memory, and is writable if the buffer is.
+
+        Raises:
+            CodecError: As `unpack` does.
+        """
+        self._received = buffers and joined(buffers)
+        try:
+            return self.unpack(head)
+        finally:
+            self._received = ()
+
+    def unpacker(self, max_frame_bytes: int = MAX_FRAME_BYTES, max_list: int | None = None) -> FrameUnpacker:
+        """Return a streaming unpacker with this codec's hooks, for use by one link.
+
+        If the unpacker raises, the stream is invalid and the link must close. Call `take_failure` after each frame.
+
+        Args:
+            max_frame_bytes: Maximum undecoded bytes to buffer.
+            max_list: Maximum list length. With None, input must pass `check_msgpack` before it is fed.
+        """
+        return cast(
+            "FrameUnpacker",
+            _Unpacker(
+                ext_hook=self._decode,
+                strict_map_key=False,
+                use_list=True,
+                max_buffer_size=max_frame_bytes,
+                read_size=min(max_frame_bytes, _READ_SIZE),
+                max_array_len=max_frame_bytes if max_list is None else max_list,
+                object_pairs_hook=None if self._bounds.hashed is None else self._dict,
+            ),
+        )
+
+    def admit(self, data: bytes | memoryview) -> None:
+        """Validate packed bytes before any value is built from them.
+
+        Raises:
+            ValueError: If a declared length exceeds the data.
+            CodecError: If the decoded value would exceed the memory bound.
+        """
+        bounds = self._bounds
+        if bounds.levels < LEVELS:
+            check_msgpack(data, max(bounds.levels - self._decode_depth, 0))
+        elif len(data) > SMALL and may_declare_long_list(data):
+            check_msgpack(data)
+        limit = bounds.decoded_bytes
+        if limit is None or self._decode_depth or len(data) * EXPANSION <= limit:
+            return
+        if weigh(bytes(data), limit) > limit:
+            raise CodecError(
+                f"it would take more than {limit} bytes of memory here, the limit for a client's message: "
+                f"send less at once, or raw bytes, or raise NodeConfig(client_decoded_bytes=…)"
+            )
+
+    def take_failure(self) -> CodecError | None:
+        """Return and clear the decoding error of the last frame, if any."""
+        failure, self.failure = self.failure, None
+        return failure
+
+    def _class_from(self, parts: str | bytes) -> object:
+        if not isinstance(parts, str):
+            return self._unpickle(parts)
+        cls = self._classes.resolve(parts)
+        if self._actor_type is None or not issubclass(cls, self._actor_type):
+            raise CodecError(f"{cls!r} was sent as an actor class, but is not one on this node")
+        return cls
+
+    def _unpack_at(self, depth: int, data: bytes | memoryview, is_admitted: bool = False) -> Any:
+        if not is_admitted:
+            self.admit(data)
+        if depth < _STACK_LEVELS:
+            if self._bounds.hashed is None:
+                return _unpackb(data, ext_hook=self._decode, strict_map_key=False, use_list=True)
+            return _unpackb(
+                data,
+                ext_hook=self._decode,
+                strict_map_key=False,
+                use_list=True,
+                object_pairs_hook=self._dict,
+            )
+        unpacker = self.unpacker(len(data) or 1)
+        unpacker.feed(data)
+        value = unpacker.unpack()
+        if unpacker.tell() != len(data):
+            raise CodecError("an extension holds more than one object")
+        return value
+
+    def _decode(self, code: int, data: bytes) -> object:
+        """Decode an extension. On error, return None and record the error in `failure`."""
+        if self.failure is not None:
+            return None
+        depth, size = self._decode_depth, len(data)
+        allowed = self._nested_left if depth else size * NESTED_FACTOR + NESTED_BYTES
+        self._decode_depth, self._nested_left = depth + 1, allowed - size
+        parts: Any = None
+        try:
+            if size <= self._unchecked_bytes and depth < _STACK_LEVELS:  # fast path: within every limit
+                parts = _unpackb(data, ext_hook=self._decode, strict_map_key=False)
+            elif depth >= min(MAX_DEPTH, self._bounds.levels) or size > allowed:
+                raise CodecError(TOO_DEEP)
+            else:
+                parts = self._unpack_at(depth, data)
+            if self.failure is not None:
+                return None
+            if type(parts) not in PARTS[code]:
+                raise CodecError(
+                    f"a value of extension {_code_name(code)} has a payload of the wrong type, {type(parts).__name__}"
+                )
+            return self._put_together[code](parts)
+        except Exception as error:
+            return self._failed(code, parts, error)
+        finally:
+            self._decode_depth, self._nested_left = depth, allowed
+
+    def _failed(self, code: int, parts: Any, error: Exception) -> object:
+        """Return a substitute for an extension that cannot be rebuilt, or else record the failure."""
+        if not isinstance(error, CodecError):
+            error = CodecError(f"a value of extension {_code_name(code)} is malformed: {error!r}")
+        if self._substitute is not None and parts is not None:
+            with contextlib.suppress(Exception):
+                return self._substitute(code, parts, error)
+        self.failure = error
+        return None
+
+    def _dict(self, pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+        """Build a dict from a peer that might have crafted colliding keys."""
+        try:
+            self._bounds.check_hashed([key for key, _ in pairs])
+        except CodecError as error:
+            self.failure = self.failure or error
+            return {}
+        return dict(pairs)
+
+    def _set_reader(self, make: Callable[[Any], object]) -> Callable[[Any], object]:
+        def read(parts: Any) -> object:
+            self._bounds.check_hashed(parts)
+            return make(parts)
+
+        return read
+
+    def _record_reader(self, code: int) -> Callable[[Any], object]:
+        builders: dict[str, Callable[[Any], object]] = {}
+
+        def read(parts: list[Any]) -> object:
+            build = builders.get(parts[0])
+            if build is not None and len(parts) == 2 and not self._is_stored:
+                return build(parts[1])
+            cls = self._class_of(parts)
+            record = self._record(code, cls, parts[1], _extras(parts))
+            if build is None and not self._bounds.is_for_own_classes and self._classes.is_settled(parts[0]):
+                builders[parts[0]] = record_builder(code, cls)
+            return record
+
+        return read
+
+    def _record(self, code: int, cls: type[Any], content: Any, extras: dict[str, Any]) -> object:
+        if code == Code.ENUM and "value" in extras and isinstance(content, str) and content not in cls.__members__:
+            content = [extras["value"]]
+        if self._bounds.is_for_own_classes:
+            return construct_record(code, cls, content)
+        record = put_together_record(code, cls, content)
+        if self._is_stored:
+            check_nothing_dropped(code, cls, content)
+        if "attributes" in extras and code in (Code.DATACLASS, Code.STRUCT):
+            restore_attributes(record, extras["attributes"])
+        return record
+
+    def _class_of(self, parts: list[Any]) -> type:
+        return self._classes.resolve(parts[0], _extras(parts).get("definition"))
+
+    def _error(self, parts: Any) -> object:
+        make = construct_error if self._bounds.is_for_own_classes else put_together_error
+        return make(self._class_of(parts), parts[1])
+
+    def _received_buffer(self, number: Any) -> memoryview:
+        if not 0 <= number < len(self._received):
+            raise CodecError(f"buffer {number!r} of the frame did not come with it")
+        return memoryview(cast("bytes", self._received[number])).cast("B")
+
+    def _bytes_apart(self, number: Any) -> object:
+        return put_together_bytes(self._received_buffer(number))
+
+    def _unpickle(self, data: Any) -> object:
+        if not self._allow_pickle:
+            raise CodecError("a pickled value was received, but this node does not allow pickle")
+        return pickles.loads(data, self._ref_from_wire)
+
+
+def _extras(parts: list[Any]) -> dict[str, Any]:
+    extras: dict[str, Any] = parts[2] if len(parts) > 2 else {}
+    if type(extras) is not dict:
+        raise CodecError("a received record is malformed: its extras have no names")
+    return extras
+
+
+def _buffer_reader(code: int) -> Callable[[Any], object]:
+    return lambda parts: put_together_buffer(code, parts)
+
+
+def _code_name(code: int) -> str:
+    try:
+        return f"{code} ({Code(code).name.lower()})"
+    except ValueError:
+        return f"{code} (unknown to this node)"
