@@ -39,6 +39,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Reduce `obj` as cloudpickle does, except for moved ringcast classes and unresolved annotations."""
         if isinstance(obj, type) and (name := released_name(obj)):
             return import_class, (name,)  # every release has this function, and resolves this name
+        if isinstance(obj, FunctionType) and obj.__module__ == "ringcast.runtime.failures":
+            return NotImplemented  # by name; cloudpickle would send it by value unless that module is imported
         reduce = cast("Any", super()).reducer_override
         if sys.version_info >= (3, 14):
             if type(obj) is ForwardRef:  # as in a dataclass field; it refers to all globals of its module

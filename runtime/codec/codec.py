@@ -26,6 +26,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
+from ...actors.naming import adopted_names
 from ...discovery.msgpack_check import LEVELS
 from . import extensions, pickles
 from .bounds import Bounds
@@ -48,7 +49,7 @@ from .records import (
     name_in_messages,
     take_apart_record,
 )
-from .scripts import definition_of, script_name
+from .scripts import Selection, definition_of, script_name
 from .segments import as_one_buffer, joined
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
@@ -90,7 +91,7 @@ class Codec(Decoder):
         actor_type: type | None = None,
         bounds: Bounds = MEMBERS,
         has_tracebacks: bool = True,
-        sends_scripts: bool = False,
+        defines: Selection | None = None,
     ) -> None:
         """Create a codec.
 
@@ -102,14 +103,15 @@ class Codec(Decoder):
             actor_type: The base class of actors. Its subclasses are sent by name, and its instances are rejected.
             bounds: Limits on decoded values.
             has_tracebacks: Whether packed exceptions keep the remote tracebacks attached to them.
-            sends_scripts: Whether classes of a script are sent with their definitions, if pickle is allowed.
+            defines: Selects the classes that are sent with their definitions; see `with_scripts`.
         """
         super().__init__(allow_pickle, ref_from_wire, actor_type, bounds)
         self._ref_type = ref_type
         self._ref_to_wire = ref_to_wire
         self._has_tracebacks = has_tracebacks
-        self._sends_scripts = sends_scripts and allow_pickle
+        self._defines = defines
         self._take_apart: dict[type, TakeApart] = {**extensions.OF_TYPE, **({} if allow_pickle else CONTAINERS)}
+        self._with_scripts: dict[bool, Codec] = {}
         self._frozen: dict[type, bool] = {}
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
@@ -121,11 +123,19 @@ class Codec(Decoder):
         self._stops_at_large = False  # true during the first attempt of `pack_parts`
         self._check_surrogates = False  # true while checking each str for lone surrogates
 
-    def with_scripts(self) -> Codec:
-        """Return a codec like this one for peers that may not have imported this process's script."""
-        return self._variant(allow_pickle=True, sends_scripts=True) if self._allow_pickle else self
+    def with_scripts(self, *, own: bool = True) -> Codec:
+        """Return a codec like this one that attaches definitions to the classes of `scripts`, if pickle is allowed.
 
-    def _variant(self, *, allow_pickle: bool, sends_scripts: bool = False) -> Codec:
+        Args:
+            own: False for a peer that runs this process's script, and so needs only those of other scripts.
+        """
+        if own not in self._with_scripts and self._allow_pickle:
+            self._with_scripts[own] = self._variant(
+                allow_pickle=True, defines=script_name if own else adopted_names.get
+            )
+        return self._with_scripts.get(own, self)
+
+    def _variant(self, *, allow_pickle: bool, defines: Selection | None = None) -> Codec:
         return Codec(
             allow_pickle=allow_pickle,
             ref_type=self._ref_type,
@@ -134,7 +144,7 @@ class Codec(Decoder):
             actor_type=self._actor_type,
             bounds=self._bounds,
             has_tracebacks=self._has_tracebacks,
-            sends_scripts=sends_scripts,
+            defines=defines,
         )
 
     def pack(self, frame: object) -> bytes:
@@ -175,7 +185,7 @@ class Codec(Decoder):
         finally:
             self._defined.clear()
         if len(data) > LEVELS:
-            check_levels(data)
+            self._check_large(plain, data)
         return data
 
     def _check_large(self, value: object, data: bytes) -> None:
@@ -281,7 +291,7 @@ class Codec(Decoder):
         """Return the error that names the argument which could not be packed: ``args[0]``, ``kwargs['to']``."""
         return self._explain_first({f"args[{n}]": arg for n, arg in enumerate(args)} | {"kwargs": kwargs})
 
-    def _explain_first(self, values: dict[str, object]) -> CodecError:
+    def _explain_first(self, values: dict[str, Any]) -> CodecError:
         """Explain the first value that fails: to pack, else to unpack, else to pack for a peer without pickle."""
         for refusal in (self._refusal, self._unpack_refusal, self._variant(allow_pickle=False)._refusal):
             for root, value in values.items():
@@ -408,7 +418,7 @@ class Codec(Decoder):
             return None
         is_error = BaseException in cls.__mro__
         known = take_apart_error(name, self._has_tracebacks) if is_error else take_apart_record(cls, name)
-        if known is None or not (self._sends_scripts and script_name(cls)):
+        if known is None or not (self._defines and self._defines(cls)):
             return known
         code, take_apart = known
 
@@ -475,7 +485,7 @@ class Codec(Decoder):
     def _class_parts(self, cls: type) -> object:
         """Return the wire name of an importable actor class, or the pickle of any other class."""
         is_actor = self._actor_type is not None and issubclass(cls, self._actor_type)
-        needs_definition = self._sends_scripts and script_name(cls)
+        needs_definition = self._defines and self._defines(cls)
         if is_actor and not needs_definition and (name := name_in_messages(cls, has_pickle=self._allow_pickle)):
             return name
         if not self._allow_pickle:
@@ -483,9 +493,7 @@ class Codec(Decoder):
         return self._pickle(cls)
 
     def _pickle(self, value: object) -> object:
-        segments = pickles.dump_segments(
-            value, self._ref_type, self._ref_to_wire, self._actor_type, self._sends_scripts
-        )
+        segments = pickles.dump_segments(value, self._ref_type, self._ref_to_wire, self._actor_type, self._defines)
         if not self._goes_out_of_band(sum(map(len, segments))):
             return b"".join(segments)
         return self._add_out_of_band(as_one_buffer(segments), Code.BYTES_APART)

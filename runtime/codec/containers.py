@@ -40,14 +40,13 @@ CONTAINERS: dict[type, TakeApart] = {
 def put_together_container(parts: list[Any]) -> object:
     """Rebuild a container from its type's name, its items, and its maximum length or factory."""
     name, items, option = parts
-    expected: type = list if name == "deque" else dict
-    if items.__class__ is not expected:  # a range could stand for any number of items
+    if not isinstance(parts[1], list if name == "deque" else dict):  # a range could stand for any number of items
         raise CodecError("a received container is malformed")
     match name:
         case "deque":
             return deque(items, option)
         case "Counter":
-            return Counter(items)
+            return Counter[Any](items)
         case "OrderedDict":
             return OrderedDict(items)
         case "defaultdict":

@@ -80,7 +80,7 @@ class Decoder:
         self._decode_depth = 0
         self._bounds = bounds
         self._unchecked_bytes = SMALL if bounds == Bounds() else -1  # payloads up to this size need no `admit`
-        self._nested_left = 0  # bytes that further nested payloads may have
+        self._nested_left: int = 0  # bytes that further nested payloads may have
         self._substitute: Substitute | None = None
         self._is_stored = False
         self._received: Sequence[Buffer] = ()

@@ -36,7 +36,7 @@ _FIELD_DEFAULTS: dict[str, Any] = {"certainty": MAYBE_EXECUTED, **dict.fromkeys(
 class EditedError:
     """A form of an exception for sending, which leaves the original untouched. It arrives as the exception."""
 
-    def __init__(self, error: BaseException, attributes: dict[str, object], args: list[object] | None = None) -> None:
+    def __init__(self, error: BaseException, attributes: dict[str, object], args: list[Any] | None = None) -> None:
         """Add `attributes` to the exception's own. With `args`, replace both its arguments and its attributes."""
         self.error = error
         self._attributes = attributes

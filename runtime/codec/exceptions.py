@@ -19,6 +19,7 @@ from typing import Any, Protocol, cast
 
 from ringcast.errors import CallError, CodecError, RemoteError, RingcastError
 
+from .decoder import Decoder
 from .error_parts import CAUSE, REMOTE_HEADING, EditedError, bare_parts, has_custom_reduce, own_notes
 from .extensions import Code
 
@@ -37,6 +38,7 @@ CAUSES_MAX = 16
 _SUBSTITUTES_MAX = 1000
 """Maximum number of undecodable parts in one failure. Each takes far more memory than its packed form."""
 
+_ARGUMENTS_SHOWN = 8
 _LEFT_OUT = "Left out of this exception: "
 
 _RUNTIME_PREFIX = "ringcast.runtime."
@@ -52,10 +54,6 @@ class Serializer(Protocol):
 
     def unpack(self, data: bytes, /) -> object:
         """Deserialize a value, or raise `CodecError`."""
-        ...
-
-    def unpack_leniently(self, data: bytes, substitute: Callable[[int, Any, CodecError], object], /) -> object:
-        """Deserialize a value, and call `substitute` for each part that cannot be rebuilt."""
         ...
 
 
@@ -161,15 +159,15 @@ def _unpacked(wire: Sequence[Any], codec: Serializer) -> BaseException:
         if len(substitutes) == _SUBSTITUTES_MAX:
             raise why
         if code == Code.EXCEPTION:  # a group accepts only exceptions as members
-            substitutes.append(RemoteError(str(parts[0]), ", ".join(map(str, parts[1][0])), ""))
+            substitutes.append(RemoteError(str(parts[0]), ", ".join(map(str, parts[1][0][:_ARGUMENTS_SHOWN])), ""))
         else:
             substitutes.append(_LeftOut(f"<{why}>"))
         return substitutes[-1]
 
     error: object = None
-    if body is not None:
+    if isinstance(body, bytes):
         with contextlib.suppress(CodecError):
-            error = codec.unpack_leniently(body, substitute)
+            error = codec.unpack_leniently(body, substitute) if isinstance(codec, Decoder) else codec.unpack(body)
     if not isinstance(error, BaseException) or is_control_flow(error) or (substitutes and error is substitutes[-1]):
         return RemoteError(str(type_name), str(message), str(remote))
     attributes = vars(error)

@@ -32,7 +32,7 @@ from ...actors.naming import (
 from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
 from .local_objects import local_reason
-from .scripts import adopted, definition_of, script_class, script_name
+from .scripts import Selection, adopted, definition_of, script_class, script_name
 
 _BUILT_WITH_ARGUMENTS = (str, bytes, int, float, tuple, frozenset)
 """Types whose subclasses often have a constructor that does not accept what pickle passes to it."""
@@ -50,7 +50,7 @@ def dump_segments(
     ref_type: type,
     ref_to_wire: Callable[[Any], list[Any]],
     actor_type: type | None,
-    sends_scripts: bool,
+    defines: Selection | None = None,
 ) -> list[bytes | memoryview]:
     """Pickle `value`, and return the pickle in consecutive segments; see `segments`.
 
@@ -59,7 +59,7 @@ def dump_segments(
     """
     segments = _Segments()
     try:
-        _pickler_class()(segments, ref_type, ref_to_wire, actor_type, sends_scripts).dump(value)
+        _pickler_class()(segments, ref_type, ref_to_wire, actor_type, defines).dump(value)
     except CodecError:
         raise
     except Exception as error:
@@ -103,11 +103,8 @@ def refuse_detached(obj: object, actor_type: type | tuple[type, ...]) -> None:
     """Raise `CodecError` for an object whose copy would be detached from the original."""
     if isinstance(obj, actor_type):
         raise CodecError(ACTOR_REFUSED)
-    if isinstance(obj, io.IOBase) and not isinstance(obj, _IN_MEMORY):
-        raise CodecError(f"an open file ({type(obj).__qualname__}) cannot travel: send its path")
-    if isinstance(obj, _SIGNALS):
-        what = "asyncio.Event" if isinstance(obj, asyncio.Event) else "asyncio.Queue"
-        raise CodecError(f"an {what} cannot travel, because the copy would be detached: pass a ref, and call that")
+    if reason := local_reason(type(obj)):
+        raise CodecError(reason)
 
 
 def _unstamped(data: bytes) -> bytes:
@@ -130,18 +127,18 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
             ref_type: type,
             ref_to_wire: Callable[[Any], list[Any]],
             actor_type: type | None,
-            sends_scripts: bool,
+            defines: Selection | None = None,
         ) -> None:
             cast("Any", super()).__init__(target, protocol=pickle.HIGHEST_PROTOCOL)
             self._ref_type = ref_type
             self._ref_to_wire = ref_to_wire
             self._refused = () if actor_type is None else (actor_type,)
-            self._sends_scripts = sends_scripts
+            self._defines = defines
             self._checked: set[type] = set()
 
         def persistent_id(self, obj: object) -> tuple[object, object] | None:
             if isinstance(obj, type):
-                if self._sends_scripts and (name := script_name(obj)):
+                if self._defines and (name := self._defines(obj)):
                     return (name, definition_of(obj)), wire_name(obj)  # release 0.1.0 reads only the second item
                 if (obj in given_names or script_name(obj)) and (name := importable_name(obj)):
                     return "class", name
@@ -152,8 +149,7 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
         def reducer_override(self, obj: object) -> Any:
             if type(obj) not in self._checked:
                 self._checked.add(type(obj))
-                if reason := ACTOR_REFUSED if isinstance(obj, self._refused) else local_reason(type(obj)):
-                    raise CodecError(reason)
+                refuse_detached(obj, self._refused)
                 _check_constructor(obj)
             return reduce_error(obj) if isinstance(obj, BaseException) else super().reducer_override(obj)
 

@@ -14,6 +14,7 @@ import pickle
 import re
 import sys
 import weakref
+from collections.abc import Callable
 from typing import Any, cast
 
 from ringcast.errors import CodecError
@@ -40,6 +41,10 @@ _definitions: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary
 
 adopted: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
 """The classes of other processes' scripts, in the version that was received last."""
+
+
+Selection = Callable[[type], str | None]
+"""Returns the name of a class that is to be sent with its definition, and None for any other."""
 
 
 def script_name(cls: type) -> str | None:

@@ -38,6 +38,7 @@ from ringcast.runtime.codec.buffers import OUT_OF_BAND
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.codec.nesting import MAX_DEPTH
+from ringcast.runtime.codec.segments import lengths_of
 
 ROOT = pathlib.Path(__file__).resolve().parents[4]
 
@@ -339,14 +340,14 @@ def test_a_field_that_the_sender_did_not_have_takes_its_default(codec: Codec) ->
     ("data", "says"),
     [
         (extension(Code.DATACLASS, [wire_name(Slotted), {}]), "'x'.*no default"),
-        (extension(Code.DATACLASS, [wire_name(Slotted), {"x": 1, "w": 1}]), "no field 'w'"),
+        (extension(Code.DATACLASS, [wire_name(Slotted), {"x": 1}, range(9)]), "extras have no names"),
         (extension(Code.DATACLASS, [wire_name(Color), {}]), "not a dataclass"),
         (extension(Code.DATACLASS, ["nowhere:Thing", {}]), "'nowhere:Thing'.*import its module"),
         (extension(Code.ENUM, [wire_name(Item), "RED"]), "not an Enum"),
         (extension(Code.CLASS, wire_name(Color)), "was sent as an actor class, but is not one"),
         (extension(Code.CLASS, b"no pickle"), "does not allow pickle"),
         (extension(Code.ENUM, [wire_name(Color), "GREEN"]), "malformed.*GREEN"),
-        (extension(Code.NAMEDTUPLE, [wire_name(Point), [[1], None]]), "not a named tuple of 1"),
+        (extension(Code.NAMEDTUPLE, [wire_name(Point), [[], None]]), "not a named tuple of 0"),
         (extension(Code.NAMEDTUPLE, [wire_name(Item), [[1], None]]), "not a named tuple"),
         (extension(Code.MODEL, [wire_name(Item), {}]), "not a pydantic model"),
         (extension(Code.MODEL, [wire_name(Model), {"__dict__": {}}]), "'name'.*no default"),
@@ -647,7 +648,7 @@ REFUSED: list[tuple[Any, str, str]] = [
     ([{len: 1}], "args[0]<key <built-in", "builtin_function"),
     ([{"a": Point(1, generator())}], "args[0]['a'].y", "generator"),
     ([lambda: 1], "args[0]", "function"),
-    ([sys.stderr], "args[0]", "cannot travel without pickle"),
+    ([sys.stderr], "args[0]", "an open file"),
     ([FakeActor()], "args[0]", "self.context.me"),
     ([Struct(threading.Lock())], "args[0].name", "lock"),  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     ([Model(name="x", lock=threading.Lock())], "args[0].lock", "lock"),  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
@@ -655,7 +656,7 @@ REFUSED: list[tuple[Any, str, str]] = [
     ([Unprintable()], "args[0]", "Unprintable"),
     ([{Unprintable(): 1}], "args[0]<key <Unprintable instance", "Unprintable"),
     ([MyStr("x")], "args[0]", "MyStr"),
-    ([collections.OrderedDict()], "args[0]", "OrderedDict"),
+    ([collections.ChainMap()], "args[0]", "ChainMap"),
     ([Reduced(1)], "args[0]", "Reduced"),
     ([Dictlike()], "args[0]", "Dictlike"),
     ([np.array([object()])], "args[0]", "Python objects"),
@@ -770,7 +771,7 @@ def test_unknown_types_are_pickled_where_that_is_allowed(pickling: Codec) -> Non
     assert pickling.unpack(pickling.pack(lambda: 41))() == 41
     big = collections.deque([b"x" * OUT_OF_BAND])
     head, apart = pickling.pack_parts([big])
-    assert len(apart) == 1
+    assert len(lengths_of(apart)) == 1
     assert pickling.unpack_parts(head, apart) == [big]
 
 
@@ -805,7 +806,8 @@ def test_refs_inside_pickles_are_bound_at_the_receiver(pickling: Codec) -> None:
 @pytest.mark.parametrize(
     ("value", "says"),
     [
-        (collections.deque([threading.Lock()]), "cannot be pickled"),
+        (collections.deque([threading.Lock()]), "threading.Lock"),
+        (collections.deque([threading.local()]), "cannot be pickled"),
         (collections.deque([FakeActor()]), "self.context.me"),
         (collections.deque([io.FileIO(0, closefd=False)]), "open file"),
         (collections.deque([asyncio.Event()]), "an asyncio.Event cannot travel"),

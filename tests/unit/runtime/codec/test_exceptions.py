@@ -15,7 +15,8 @@ import pytest
 from ringcast.errors import CallError, CallTimeout, Certainty, CodecError, RemoteError, RingcastError
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.error_parts import put_together_error
-from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire
+from ringcast.runtime.codec.exceptions import CAUSES_MAX, error_from_wire, error_to_wire
+from tests.unit.runtime.codec.test_codec import make_codec
 
 
 @pytest.fixture
@@ -262,8 +263,6 @@ def test_groups_arrive_with_their_members(codec: Codec) -> None:
         StopIteration("k"),
         StopAsyncIteration("k"),
         BaseExceptionGroup("k", [KeyboardInterrupt()]),
-        Plain(threading.Lock()),
-        SaysOther(),
         type("Local", (Exception,), {})("k"),
     ],
     ids=lambda error: type(error).__name__,
@@ -322,3 +321,78 @@ def test_every_ringcast_error_travels(codec: Codec) -> None:
             assert type(back) is cls
             assert back.args == ("what",)
             assert vars(back)["field"] == (1,)
+
+
+def rebuild_sdk_error(code: int) -> "SdkError":
+    return SdkError(code=code)
+
+
+class SdkError(Exception):
+    def __init__(self, *, code: int) -> None:
+        super().__init__(f"code {code}")
+        self.code = code
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return rebuild_sdk_error, (self.code,)
+
+
+class WrongReduce(SdkError):
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.code,)
+
+
+@pytest.mark.parametrize("has_pickle", [False, True])
+@pytest.mark.parametrize("cause", [None, KeyError("why")])
+@pytest.mark.parametrize("cls", [SdkError, WrongReduce])
+def test_the_class_stays_whatever_reduce_returns(cls: type[SdkError], cause: KeyError | None, has_pickle: bool) -> None:
+    error = cls(code=7)
+    error.add_note("note")
+    error.__cause__ = cause
+    back: Any = over_the_wire(error, make_codec(has_pickle))
+    assert (type(back), str(back), back.code, back.__notes__[0]) == (cls, "code 7", 7, "note")
+    assert repr(back.__cause__) == repr(cause)
+
+
+def test_a_reduce_that_needs_pickle_is_ignored_for_failures_only(codec: Codec) -> None:
+    assert type(over_the_wire(SaysOther(), codec)) is SaysOther
+    with pytest.raises(CodecError, match="without pickle"):
+        codec.pack(SaysOther())
+
+
+@pytest.mark.parametrize("cls", [Plain, type("ByValue", (Exception,), {})])
+def test_parts_that_cannot_be_packed_are_left_out_and_named(cls: type[Exception]) -> None:
+    lock = threading.Lock()
+    error = cls("text", lock)
+    vars(error).update(status=404, pool=[lock])
+    error.__cause__ = OSError(2, "gone")
+    group: Any = over_the_wire(ExceptionGroup("all", [error]), make_codec(True))
+    [back] = group.exceptions
+    assert (type(back), back.args, back.status, back.__cause__.errno) == (cls, ("text", repr(lock)), 404, 2)
+    assert not hasattr(back, "pool")
+    assert "args[1] cannot travel" in back.__notes__[0]
+    assert "pool[0] cannot travel" in back.__notes__[1]
+    assert vars(error) == {"status": 404, "pool": [lock]}
+
+
+def test_parts_whose_class_the_caller_lacks_are_left_out(codec: Codec, monkeypatch: pytest.MonkeyPatch) -> None:
+    error = ExceptionGroup("all", [Odd(1, b=2), Plain()])
+    vars(error)["order"] = Order(count=1, name="tea")
+    error.__cause__ = Odd(3, b=4)
+    wire = error_to_wire(error, "n", codec)
+    monkeypatch.delitem(globals(), "Odd")
+    monkeypatch.delitem(globals(), "Order")
+    back: Any = error_from_wire(wire, codec)
+    assert [type(member) for member in back.exceptions] == [RemoteError, Plain]
+    assert (back.exceptions[0].message, back.__cause__.message) == ("1 and 2", "3 and 4")
+    assert back.__notes__[0].startswith("Left out of this exception: order")
+
+
+def test_causes_are_bounded_and_withheld_with_the_traceback(codec: Codec) -> None:
+    error = Plain("text")
+    error.__cause__ = error
+    chain = [over_the_wire(error, codec)]
+    while (cause := chain[-1].__cause__) is not None:
+        chain.append(cause)
+    assert len(chain) == CAUSES_MAX + 1
+    error.__cause__ = Plain("internal detail")
+    assert b"internal detail" not in codec.pack(error_to_wire(error, "n", codec, has_traceback=False))
