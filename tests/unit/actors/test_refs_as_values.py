@@ -2,7 +2,7 @@
 
 import asyncio
 import copy
-import enum
+import http
 import inspect
 import pickle
 import typing
@@ -116,9 +116,8 @@ class Seat(NamedTuple):
 @pytest.mark.parametrize(
     ("key", "plain"),
     [
-        (enum.StrEnum("City", {"ROME": "rome"})["ROME"], "rome"),
-        (enum.Enum("City", {"ROME": "rome"}, type=str)["ROME"], "rome"),
-        (Seat(enum.Enum("Row", {"A": "a"})["A"], enum.IntEnum("Number", {"ONE": 1})["ONE"]), ("a", 1)),
+        (http.HTTPMethod.GET, "GET"),
+        (Seat(NOT_SENT, http.HTTPStatus.OK), ("not sent", 200)),
         (type("Digest", (bytes,), {})(b"x"), b"x"),
         (type("OrderId", (uuid.UUID,), {})(int=1), uuid.UUID(int=1)),
     ],
