@@ -9,6 +9,7 @@ from .actors.actor import Actor
 from .actors.context import Context, Timer
 from .actors.durable import DurableActor
 from .actors.messages import handler
+from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
 from .actors.props import Props, props
 from .actors.ref import Ref, is_ref
@@ -166,6 +167,7 @@ __all__ = [
     "broadcast",
     "handler",
     "is_ref",
+    "named",
     "props",
     "run",
     "submit",

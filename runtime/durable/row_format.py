@@ -52,8 +52,11 @@ class RowFormat:
         Raises:
             StoreError: If the state does not match its class and `actor` cannot migrate it.
         """
-        version, content, stored = self._codec.unpack(payload)
+        version, content, stored = self._codec.unpack_stored(payload, for_migration=schema < self.schema)
         if version != FORMAT:
             raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
         reminders = {reminder.name: reminder for reminder in map(Reminder.from_parts, stored)}
-        return self._form.state(content, schema, actor), reminders
+        state = self._form.state(content, schema, actor)
+        if schema < self.schema:
+            self.pack(state, reminders)  # fails if `migrate` has left an outdated record in it
+        return state, reminders

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import HandshakeRefused
 
+from ...actors.naming import main_module_name
 from ...security.channels import LINKS
 from ..transport.frames import PROTOCOL
 
@@ -65,6 +66,7 @@ class Handshake:
             "to": to,
             "to_incarnation": 0 if member is None else member.incarnation,
             "pickle": self._pickles_with(identity),
+            "script": main_module_name() if self._pickles_with(identity) else None,
             "max_message": self._config.max_message_bytes,
             "in_flight": self._config.link_in_flight_bytes,
             "dials": dials,

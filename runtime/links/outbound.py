@@ -18,6 +18,7 @@ from ...discovery.lease_gate import boot_time
 from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
+from ..codec.segments import lengths_of
 from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY  # a module global is faster to look up, and each reply needs it
@@ -304,7 +305,7 @@ class Outbound:
             if then is not None:
                 self.loop.call_soon(then)
 
-        announce = self.pack([wire.BULK, number, [part.nbytes for part in parts]])
+        announce = self.pack([wire.BULK, number, lengths_of(parts)])
         connection.send_parts(
             number,
             announce,

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
+from ...actors.naming import main_module_name
 from ...discovery.member import View
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import fail_fast
@@ -105,12 +106,13 @@ class Peers:
         """Return the link to a peer, connected or not."""
         link = self.links.get(node_id)
         if link is None:
+            member = self._kinds.members.get(node_id)  # a limited node is not to see the code of our script
             link = self.links[node_id] = Link(
                 node_id,
                 self.node_id,
                 self.router,
                 self.incoming,
-                self._codec,
+                self._codec.with_scripts() if member is not None and member.has_secret else self._codec,
                 self._dial,
                 self._kinds.learn,
                 self._kinds.blob,
@@ -477,6 +479,7 @@ class Peers:
         connection.room = int_field(hello, "in_flight")
         link.incarnation = int_field(hello, "incarnation")
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
+        codec = codec.with_scripts(own=hello.get("script") != main_module_name())
         link.up(connection, codec, self.handshake.max_message(hello))
         self.on_up(link.peer)
 

@@ -226,7 +226,7 @@ class Spawner:
         packed, args, kwargs = b"", props.args, props.kwargs
         if not is_local:
             try:
-                packed = self._host.codec.pack([list(args), kwargs])
+                packed = self._host.codec.with_scripts().pack([list(args), kwargs])
             except CodecError:
                 raise self._cannot_travel(props) from None
         parent_ref = None if parent is None else parent.me

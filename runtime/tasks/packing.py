@@ -27,7 +27,8 @@ from ...actors.actor import Actor
 from ...actors.bytecode import stamped, unstamped
 from ...actors.pickler import ByValuePickler, dumps
 from ...actors.ref import ActorRef
-from ..codec.exceptions import error_from_wire, error_to_wire, reduce_error
+from ..codec.error_parts import reduce_error
+from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
 from .files import Files
 from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Payload

@@ -19,7 +19,7 @@ from ringcast.actors.naming import class_blob
 from ringcast.actors.ref import ActorRef
 from ringcast.runtime.codec import pickles
 from ringcast.runtime.codec.constructors import construct_error
-from ringcast.runtime.codec.exceptions import content_of_error
+from ringcast.runtime.codec.error_parts import content_of_error
 from ringcast.testing import cluster, run, simulated
 
 if TYPE_CHECKING:
@@ -70,7 +70,9 @@ def test_a_pickled_function_keeps_such_annotations_as_text() -> None:
     def total(prices: list[Cents]) -> Cents:
         return prices[0] + total(prices[1:]) if prices else 0
 
-    loaded: Any = pickles.loads(pickles.dumps(total, ActorRef, lambda ref: [], None), lambda parts: None)
+    loaded: Any = pickles.loads(
+        b"".join(pickles.dump_segments(total, ActorRef, lambda ref: [], None)), lambda parts: None
+    )
     assert loaded([1, 2]) == 3
     assert loaded.__annotations__ == {"prices": "list[Cents]", "return": "Cents"}
 

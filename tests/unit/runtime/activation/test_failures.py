@@ -185,7 +185,7 @@ async def test_fields_of_an_exception_travel(place: Place) -> None:
 
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [("field", "Plain"), ("cancelled", "CancelledError"), ("foreign", "CancelledError")],
+    [("cancelled", "CancelledError"), ("foreign", "CancelledError")],
 )
 async def test_what_cannot_be_rebuilt_is_a_remote_error(place: Place, kind: str, name: str) -> None:
     faulty = place.node.ref(Faulty, "f")
@@ -195,6 +195,12 @@ async def test_what_cannot_be_rebuilt_is_a_remote_error(place: Place, kind: str,
     assert "Traceback" in error.remote_traceback
     assert any(error.remote_traceback in note for note in error.__notes__)
     assert await faulty.get() == 0
+
+
+async def test_an_attribute_that_cannot_travel_is_left_out(place: Place) -> None:
+    error = await raised(place.node.ref(Faulty, "f").fail("field"))
+    assert type(error) is Plain
+    assert "lock cannot travel: a generator" in error.__notes__[0]
 
 
 async def test_stop_iteration_is_what_python_makes_of_it(place: Place) -> None:
