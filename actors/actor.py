@@ -9,7 +9,6 @@ notifies it of later ones.
 
 from __future__ import annotations
 
-import functools
 import inspect
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -19,7 +18,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypedDict, Unpack
 from ringcast.errors import CodecError
 from ringcast.values import dataclass
 
-from .messages import HOOKS, HandlerOptions, Message, options_of
+from .messages import HOOKS, HandlerOptions, Message
+from .methods import method_of, refusal
 from .moves import Reach, reach_of
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
@@ -95,7 +95,9 @@ class Actor:
     def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Check the body and the keywords of a new actor class."""
         super().__init_subclass__()
-        cls.__class_options__ = _checked_options(cls, dict(keywords))
+        # A decorator such as `dataclass(slots=True)` builds the class again from its attributes, without the keywords.
+        if keywords or "__class_options__" not in vars(cls):
+            cls.__class_options__ = _checked_options(cls, dict(keywords))
         _check_body(cls)
         _defined.add(cls)
         if (name := cls.__class_options__.name) is not None:
@@ -174,22 +176,12 @@ def _check_body(cls: type[Actor]) -> None:
             raise TypeError(f"{where} cannot be awaited: make it a plain `def`, and await in `async def on_start`")
         if name.startswith("_") or isinstance(value, (staticmethod, classmethod)) or name in _PLAIN_ALLOWED:
             continue
-        if isinstance(value, (property, functools.cached_property)):
-            raise TypeError(
-                f"{where} is a property, and a ref has no attributes: make it `async def {name}(self)`, "
-                f"or private: `_{name}`"
-            )
-        is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
         if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value) and not _is_subscribed(cls, name):
             raise TypeError(f"{where} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
-        if name in HOOKS and is_async:
-            _check_hook(where, name, value)
-        is_wrapped = callable(value) and inspect.ismethoddescriptor(value)  # e.g. by `functools.cache`
-        if (inspect.isfunction(value) or is_wrapped) and not is_async:
-            raise TypeError(
-                f"{where} is a plain function, which cannot be a message: make it `async def {name}`, "
-                f"private (`_{name}`), or a @staticmethod"
-            )
+        if (reason := refusal(name, value)) is not None:
+            raise TypeError(f"{where} {reason}")
+        if name in HOOKS and (hook := method_of(name, value)) is not None:
+            _check_hook(where, name, hook.function)
 
 
 def _is_subscribed(cls: type[Actor], name: str) -> bool:
@@ -270,14 +262,16 @@ def _read(cls: type[Actor]) -> ActorType:
             messages.pop(attribute, None)
             if attribute.startswith("_") or attribute in HOOKS:
                 continue
-            streams = inspect.isasyncgenfunction(value)
-            if streams or inspect.iscoroutinefunction(value):
-                handler_options = options_of(value)
-                is_exposed = class_exposes if handler_options.expose is None else handler_options.expose
+            if (method := method_of(attribute, value)) is not None:
+                if method.streams and cls.__is_durable__ and not method.options.read_only:
+                    continue  # a static generator: as a message it would hold a transaction open
+                is_exposed = method.options.expose
+                if is_exposed is None:  # a static helper is easily overlooked, so it has to be exposed by itself
+                    is_exposed = class_exposes and not method.is_static
                 is_saved = cls.__is_durable__
-                reach = Reach.ANYTHING if is_saved else reach_of(value, cls)
+                reach = Reach.ANYTHING if is_saved else reach_of(method.function, cls)
                 messages[attribute] = Message(
-                    name, attribute, value, streams, handler_options, is_exposed, is_saved, reach
+                    name, attribute, method.function, method.streams, method.options, is_exposed, is_saved, reach
                 )
     required: tuple[str, ...] = ()
     if cls.__init__ is not object.__init__:

@@ -54,6 +54,8 @@ class Message:
         number: A process-local id, sent on links instead of the class and method names.
         is_plain: Whether a turn can take the fast path: no stream, timeout, `read_only` or transaction.
         may_begin: Whether a turn may start inline on delivery. Like `is_plain`, but allows a transaction.
+        waits_for_readers: Whether a turn starts only after the running `read_only` handlers. `on_terminated` does not
+            wait, because a reader may be waiting for that very notice.
     """
 
     class_name: str
@@ -67,6 +69,7 @@ class Message:
     number: int = field(default_factory=lambda: next(_numbers))
     is_plain: bool = field(init=False)
     may_begin: bool = field(init=False)
+    waits_for_readers: bool = field(init=False)
     only_moves: bool = field(init=False)
     only_computes: bool = field(init=False)
 
@@ -76,6 +79,7 @@ class Message:
         plain = self.function is not None and not self.streams and not options.read_only and options.timeout is None
         object.__setattr__(self, "only_moves", self.reach <= Reach.MOVES)
         object.__setattr__(self, "only_computes", self.reach <= Reach.COMPUTES)
+        object.__setattr__(self, "waits_for_readers", not options.read_only and self.name != "on_terminated")
         object.__setattr__(self, "may_begin", plain)
         object.__setattr__(self, "is_plain", plain and not self.is_transaction)
 
@@ -107,7 +111,8 @@ def handler(
 
     Args:
         function: The method, when the decorator is used without parentheses.
-        timeout: Seconds the handler may run before it is cancelled; also the default timeout of an ask.
+        timeout: Seconds the handler may run before it is cancelled; also the default timeout of an ask. For a
+            stream, the seconds that it may be quiet between items; `math.inf` suits a feed of rare events.
         read_only: Declare that the handler changes nothing. It may then interleave with other read-only handlers, and
             the call is retried when a node is lost. A read-only stream does not block other messages.
         reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
@@ -127,7 +132,7 @@ def handler(
     options = HandlerOptions(limit, read_only, reentrant, cancellable, expose)
 
     def mark(function: F) -> F:
-        if not callable(function) or isinstance(function, type):
+        if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
             raise TypeError(f"@handler goes on an `async def` method of an actor class, not on {function!r}")
         function.__handler_options__ = options  # type: ignore[attr-defined]
         return function

@@ -1,0 +1,178 @@
+"""Decides which attributes of an actor class are messages, whatever decorators have made of them.
+
+A decorated method is a chain of *layers*, from the class attribute down to the function that was written. The outermost
+``async def`` decides whether the message has one reply or streams. The runtime calls an ``async def`` directly, and
+anything else through an adapter that binds it as Python would.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import traceback
+from collections.abc import AsyncIterator, Callable, Iterator
+from types import FunctionType, MethodType
+from typing import Any
+
+from ringcast.values import dataclass
+
+from .messages import HandlerOptions, options_of
+from .signatures import signature
+
+_HAVE_FUNC: tuple[type, ...] = (functools.partial, functools.partialmethod, functools.singledispatchmethod)
+_STATIC: tuple[type, ...] = (staticmethod, classmethod, MethodType)
+_PROPERTIES: tuple[type, ...] = (property, functools.cached_property)
+_CACHE: type = type(functools.cache(len))
+_LAYERS_MAX = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Method:
+    """A class attribute that can handle a message.
+
+    Attributes:
+        function: An ``async def`` that takes the actor and the message's arguments.
+        streams: Whether `function` is an async generator.
+        options: The options of the outermost `handler` decorator.
+        is_static: Whether the attribute does not receive the actor, like a static or class method.
+    """
+
+    function: Callable[..., Any]
+    streams: bool
+    options: HandlerOptions
+    is_static: bool
+
+
+def method_of(name: str, value: object) -> Method | None:
+    """Return the handler that a class attribute provides, or None if it provides none."""
+    layers = _layers(name, value)
+    inner = next(filter(_is_async, layers), None)
+    if inner is None or _unfit_decorator(layers):
+        return None
+    streams = inspect.isasyncgenfunction(inner)
+    marked = next((layer for layer in layers if hasattr(layer, "__handler_options__")), inner)
+    is_static = _is_static(layers)
+    function = inner if inner is value else _adapter(value, inner, streams=streams, is_static=is_static)
+    return Method(function, streams, options_of(marked), is_static)
+
+
+def refusal(name: str, value: object) -> str | None:
+    """Return why a public method cannot be a message. Return None for messages, data and static helpers."""
+    if isinstance(value, _PROPERTIES):
+        return f"is a property, and a ref has no attributes: make it `async def {name}(self)`, or private: `_{name}`"
+    layers = _layers(name, value)
+    if _is_static(layers):
+        return None
+    if any(map(_is_async, layers)):
+        return _unfit_decorator(layers)
+    if not callable(value) and not isinstance(value, _HAVE_FUNC):
+        return None
+    return (
+        f"is a plain function, which cannot be a message: make it `async def {name}`, private (`_{name}`), or a "
+        f"@staticmethod. If a decorator hides an `async def`, give its wrapper @functools.wraps"
+    )
+
+
+def is_binding_error(function: Callable[..., Any] | None, error: TypeError) -> bool:
+    """Return whether an error, caught where a handler was called, means that the arguments did not fit."""
+    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if len(codes) <= 1 or function is None:
+        return len(codes) == 1
+    inner = inspect.unwrap(function)
+    return _is_async(inner) and inner.__code__ not in codes and str(error).startswith(f"{inner.__qualname__}() ")
+
+
+def _is_async(layer: Any) -> bool:
+    # `isinstance` would accept proxies, such as wrapt's.
+    return type(layer) is FunctionType and (inspect.iscoroutinefunction(layer) or inspect.isasyncgenfunction(layer))
+
+
+def _binds(value: object) -> bool:
+    return hasattr(type(value), "__get__")
+
+
+def _is_static(layers: list[Any]) -> bool:
+    return not _binds(layers[0]) or any(isinstance(layer, _STATIC) for layer in layers)
+
+
+def _unfit_decorator(layers: list[Any]) -> str | None:
+    """Return why a decorator around an ``async def`` yields nothing that could be sent as a reply."""
+    for layer in layers:
+        if _is_async(layer):
+            break
+        if isinstance(layer, _CACHE):
+            return (
+                "is a plain function: the decorator functools.cache or lru_cache keeps its coroutine, which can be "
+                "awaited only once. Keep the results in an attribute instead"
+            )
+        if type(layer) is FunctionType and layer.__code__.co_qualname.startswith("asynccontextmanager."):
+            return "has the decorator asynccontextmanager, and a context manager cannot be a reply: make it private"
+    return None
+
+
+def _layers(name: str, value: object) -> list[Any]:
+    layers = [value]
+    while len(layers) < _LAYERS_MAX and (inner := _wrapped_by(name, layers[-1])) is not None:
+        layers.append(inner)
+    return layers
+
+
+def _wrapped_by(name: str, layer: object) -> object:
+    """Return the next layer, or None. Data is not inspected, because it may be a lazy proxy."""
+    kind = type(layer)
+    wrapper: Any = layer
+    if issubclass(kind, (type, *_PROPERTIES)) or not (_binds(layer) or callable(layer)):
+        return None
+    if issubclass(kind, _HAVE_FUNC):
+        return wrapper.func
+    if issubclass(kind, _STATIC):
+        return wrapper.__func__
+    if inspect.getattr_static(layer, "__wrapped__", None) is not None:
+        return wrapper.__wrapped__
+    if _is_async(layer):
+        return None
+    for held in _held_by(layer):  # a decorator without `functools.wraps`
+        if _is_async(held) and held.__name__ == name:
+            return held
+    call = inspect.getattr_static(kind, "__call__", None)
+    return call if _is_async(call) else None
+
+
+def _held_by(layer: object) -> Iterator[Any]:
+    if type(layer) is FunctionType:
+        for cell in layer.__closure__ or ():
+            with contextlib.suppress(ValueError):  # the variable is not assigned yet
+                yield cell.cell_contents
+    elif _binds(layer):
+        yield from getattr(layer, "__dict__", {}).values()
+
+
+def _bound(value: Any, actor: object) -> Any:
+    return value.__get__(actor, type(actor)) if _binds(value) else value
+
+
+def _adapter(value: Any, inner: Callable[..., Any], *, streams: bool, is_static: bool) -> Callable[..., Any]:
+    """Return an ``async def`` that calls a class attribute, so that a plain wrapper's code runs inside the turn."""
+
+    async def reply(actor: object, /, *args: Any, **kwargs: Any) -> Any:
+        result = _bound(value, actor)(*args, **kwargs)
+        return await result if inspect.isawaitable(result) else result
+
+    async def stream(actor: object, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        items = _bound(value, actor)(*args, **kwargs)
+        try:
+            async for item in items:
+                yield item
+        finally:
+            if hasattr(items, "aclose"):
+                await items.aclose()
+
+    adapter: Any = stream if streams else reply
+    functools.update_wrapper(adapter, inner, updated=())
+    if is_static or type(value) is functools.partialmethod:  # callers see other parameters than those of `inner`
+        with contextlib.suppress(TypeError, ValueError):
+            seen = signature(_bound(value, object()))
+            own = inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)
+            adapter.__signature__ = seen.replace(parameters=[own, *seen.parameters.values()])
+    return stream if streams else reply
