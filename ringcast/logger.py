@@ -2,10 +2,13 @@
 
 Importing structlog takes about 0.1 s, so its import and configuration are deferred until the first log event. A
 starting node calls `load` while it waits to discover peers.
+
+Events go through the application's structlog configuration if there is one, and otherwise through ringcast's own.
 """
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
 from collections.abc import Callable
@@ -13,9 +16,10 @@ from functools import partial
 from threading import Lock
 from typing import Any, NamedTuple, Self
 
-__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings"]
+__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "set_default_config"]
 
 _waiting: list[Callable[[], None]] = []
+_default_config: Callable[[], dict[str, Any]] | None = None
 _configuring = Lock()
 """Keeps one thread from logging while another is configuring structlog."""
 
@@ -41,13 +45,14 @@ _warnings: dict[tuple[object, str, str | None], LoggedWarning] = {}
 class Logger:
     """A proxy that creates a bound structlog logger on first use."""
 
-    __slots__ = ("_bound", "_name", "_values")
+    __slots__ = ("_bound", "_follows_application", "_name", "_values")
 
     def __init__(self, name: str, values: dict[str, Any]) -> None:
         """Store the logger's name and bound values."""
         self._name = name
         self._values = values
         self._bound: Any = None
+        self._follows_application = False
 
     def bind(self, **values: Any) -> Self:
         """Return a logger with these values bound in addition."""
@@ -55,15 +60,25 @@ class Logger:
 
     def __getattr__(self, name: str) -> Any:
         """Delegate ``info``, ``warning`` and all other attributes to the structlog logger."""
-        bound = self._bound
-        if bound is None:
+        if self._bound is None:
             load()
-            import structlog
+        import structlog
 
-            bound = self._bound = structlog.get_logger(self._name).bind(**self._values)
+        is_configured = structlog.is_configured()
+        if self._bound is None or is_configured != self._follows_application:
+            if is_configured or _default_config is None:
+                logger = structlog.get_logger(self._name)
+            else:
+                config = _default_config()
+                logger = structlog.wrap_logger(config.pop("logger_factory")(), **config)
+            bound = logger.bind(**self._values)
+            output = getattr(bound, "_logger", None)
+            if isinstance(output, (structlog.PrintLogger, structlog.WriteLogger, structlog.BytesLogger)):
+                bound._logger = _BestEffort(output)
+            self._bound, self._follows_application = bound, is_configured
         if name in _KEPT_LEVELS and "trace" not in self._values:  # not what the application logs by `context.log`
             return partial(self._keep, name)
-        return getattr(bound, name)
+        return getattr(self._bound, name)
 
     def _keep(self, method: str, /, event: str, *args: Any, **fields: Any) -> Any:
         """Log an event, and keep its text for reports."""
@@ -75,6 +90,28 @@ class Logger:
         for oldest in list(_warnings)[:-WARNINGS_KEPT]:
             _warnings.pop(oldest, None)
         return getattr(self._bound, method)(event, *args, **fields)
+
+
+class _BestEffort:
+    """Wraps one of structlog's file loggers, and drops the lines that it cannot write."""
+
+    def __init__(self, output: Any) -> None:
+        self._output = output
+
+    def msg(self, message: str | bytes) -> None:
+        with contextlib.suppress(OSError, ValueError):
+            self._output.msg(message)
+
+    debug = info = warning = error = critical = exception = msg
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._output, name)
+
+
+def set_default_config(config: Callable[[], dict[str, Any]]) -> None:
+    """Set the function that returns ringcast's own configuration, as arguments of `structlog.configure`."""
+    global _default_config
+    _default_config = config
 
 
 def _cause(values: dict[str, Any]) -> str:

@@ -1,30 +1,38 @@
-"""The default structlog configuration: console format on a terminal, JSON otherwise.
+"""Ringcast's own log configuration, which applies to its loggers unless the application has configured structlog.
 
-An application's own structlog configuration is left unchanged. Without one, logs go to stderr at the level of
-``RINGCAST_LOG`` (debug, info, warning, error; default info). Both formats escape untrusted text (`quoting`).
+Logs go to stderr at the level of ``RINGCAST_LOG`` (default info) and in the format of ``RINGCAST_LOG_FORMAT`` (default:
+text on a terminal, otherwise JSON). Both formats escape untrusted text (`quoting`).
 """
 
 from __future__ import annotations
 
 import logging
 import sys
-from functools import partial
-from typing import TYPE_CHECKING
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
-from ringcast.logger import before_first
+from ringcast.logger import before_first, set_default_config
 
+from ...discovery.forks import notify_after_fork
 from ...security.variables import variable
+from .stderr import StderrLogger
 
 if TYPE_CHECKING:
     import structlog
 
+_STDERR = StderrLogger()
+notify_after_fork(_STDERR)
 
-def set_up_logs() -> None:
-    """Arrange for structlog to be configured on first use, unless the application configures it earlier.
+
+def set_up_logs(*, whole_process: bool = False) -> None:
+    """Read the log settings from the environment.
+
+    Args:
+        whole_process: Apply them to all structlog loggers. For ``ringcast up``, where ringcast is the application.
 
     Raises:
-        ConfigError: If ``RINGCAST_LOG`` is not a log level.
+        ConfigError: If ``RINGCAST_LOG`` or ``RINGCAST_LOG_FORMAT`` is invalid.
     """
     if "structlog" in sys.modules and sys.modules["structlog"].is_configured():
         return
@@ -32,35 +40,61 @@ def set_up_logs() -> None:
     level = logging.getLevelNamesMapping().get(name.upper())
     if level is None:
         raise ConfigError(f"RINGCAST_LOG={name!r}: it takes debug, info, warning or error")
-    before_first(partial(_configure, level))
+    is_terminal = _is_terminal()
+    form = variable("RINGCAST_LOG_FORMAT") or ("text" if is_terminal else "json")
+    if form.lower() not in ("text", "json"):
+        raise ConfigError(f"RINGCAST_LOG_FORMAT={form!r}: it takes text or json")
+    config = partial(_config, level, form.lower() == "text", is_terminal)
+    set_default_config(config)
+
+    def configure() -> None:
+        import structlog
+
+        if not structlog.is_configured():
+            structlog.configure(**config())
+
+    if whole_process:
+        before_first(configure)
 
 
-def _configure(level: int) -> None:
+def _is_terminal() -> bool:
+    try:
+        return sys.stderr.isatty()
+    except (AttributeError, ValueError):  # None, or closed
+        return False
+
+
+def _config(level: int, is_text: bool, is_terminal: bool) -> dict[str, Any]:
     import structlog  # deferred: see ringcast.logger
 
-    if structlog.is_configured():
-        return
-    is_terminal = sys.stderr.isatty()
-    structlog.configure(
-        processors=[
-            structlog.contextvars.merge_contextvars,
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if is_terminal else "iso", utc=not is_terminal),
-            *(_console_processors() if is_terminal else _json_processors()),
-        ],
-        wrapper_class=structlog.make_filtering_bound_logger(level),
-        logger_factory=_stderr_logger,
-        cache_logger_on_first_use=False,
-    )
+    return {
+        "processors": list(_processors(is_text, is_terminal)),
+        "wrapper_class": structlog.make_filtering_bound_logger(level),
+        "logger_factory": _stderr_logger,
+        "cache_logger_on_first_use": False,
+    }
 
 
-def _console_processors() -> list[structlog.typing.Processor]:
+@cache
+def _processors(is_text: bool, is_terminal: bool) -> list[structlog.typing.Processor]:
+    import structlog
+
+    is_watched = is_text and is_terminal
+    return [
+        structlog.contextvars.merge_contextvars,
+        structlog.processors.add_log_level,
+        structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if is_watched else "iso", utc=not is_watched),
+        *(_console_processors(colors=is_terminal) if is_text else _json_processors()),
+    ]
+
+
+def _console_processors(*, colors: bool) -> list[structlog.typing.Processor]:
     from structlog.dev import ConsoleRenderer
 
     from .quoting import print_traceback, quote_for_console
 
     # Rich's tracebacks would block the event loop for 10 ms or more.
-    return [quote_for_console, ConsoleRenderer(exception_formatter=print_traceback)]
+    return [quote_for_console, ConsoleRenderer(colors=colors, exception_formatter=print_traceback)]
 
 
 def _json_processors() -> list[structlog.typing.Processor]:
@@ -73,7 +107,5 @@ def _json_processors() -> list[structlog.typing.Processor]:
     return [ExceptionRenderer(tracebacks), quote_for_json, JSONRenderer(default=str)]
 
 
-def _stderr_logger(*_: object) -> structlog.PrintLogger:
-    import structlog
-
-    return structlog.PrintLogger(sys.stderr)  # looked up at each use: tests replace it
+def _stderr_logger(*_: object) -> StderrLogger:
+    return _STDERR

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 import structlog
 
+from ringcast.logger import get_logger
 from ringcast.runtime.logs.setup import set_up_logs
 
 
@@ -40,7 +41,7 @@ def test_a_traceback_names_the_line_and_shows_no_values(
     try:
         pay("4111" + "2222")
     except ValueError as error:
-        structlog.get_logger().error("actor failed", exc_info=error)
+        get_logger("ringcast").error("actor failed", exc_info=error)
     assert "refused" in printed.getvalue()
     assert "test_logs.py" in printed.getvalue()
     assert "41112222" not in printed.getvalue()
@@ -49,7 +50,7 @@ def test_a_traceback_names_the_line_and_shows_no_values(
 def test_failures_in_a_terminal_do_not_hold_up_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stderr", Terminal())
     set_up_logs()
-    log = structlog.get_logger()
+    log = get_logger("ringcast")
     begun = time.thread_time()
     for number in range(100):
         try:
@@ -113,7 +114,7 @@ def test_on_a_terminal_nothing_that_others_chose_ends_a_line_or_is_obeyed(monkey
     printed = Terminal()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()
-    count = log_all_that_others_choose(structlog.get_logger())
+    count = log_all_that_others_choose(get_logger("ringcast"))
     own_colors = ("\x1b[0m", "\x1b[1m", "\x1b[2m", *(f"\x1b[{color}m" for color in range(30, 48)))
     text = printed.getvalue()
     for color in own_colors:
@@ -129,7 +130,7 @@ def test_in_json_what_others_chose_is_quoted_for_whoever_prints_it(monkeypatch: 
     printed = io.StringIO()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()
-    count = log_all_that_others_choose(structlog.get_logger())
+    count = log_all_that_others_choose(get_logger("ringcast"))
     events = [json.loads(line) for line in printed.getvalue().splitlines()]
     assert len(events) == count
     for text in texts_in(events):
@@ -157,7 +158,7 @@ def test_what_is_printable_is_logged_as_it_is(monkeypatch: pytest.MonkeyPatch) -
     printed = io.StringIO()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()
-    structlog.get_logger().info("grüße", actor="Cart['ann']", counts=[1, 2.5, None, {"a": True}])
+    get_logger("ringcast").info("grüße", actor="Cart['ann']", counts=[1, 2.5, None, {"a": True}])
     event = json.loads(printed.getvalue())
     assert (event["event"], event["actor"], event["counts"]) == ("grüße", "Cart['ann']", [1, 2.5, None, {"a": True}])
 
@@ -167,6 +168,30 @@ def test_places_in_code_keep_their_lines(monkeypatch: pytest.MonkeyPatch) -> Non
         structlog.reset_defaults()
         monkeypatch.setattr(sys, "stderr", stream)
         set_up_logs()
-        structlog.get_logger().warning("it stands still", stack='  File "a.py"\n    wait("\x1b")')
+        get_logger("ringcast").warning("it stands still", stack='  File "a.py"\n    wait("\x1b")')
         said = stream.getvalue() if isinstance(stream, Terminal) else json.loads(stream.getvalue())["stack"]
         assert '  File "a.py"\n    wait("\\x1b")' in said
+
+
+def test_the_application_configures_structlog_whenever_it_likes(capsys: pytest.CaptureFixture[str]) -> None:
+    set_up_logs()
+    log = get_logger("ringcast")
+    log.error("before")
+    assert not structlog.is_configured()
+    own = io.StringIO()
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(own))
+    log.error("after")
+    assert json.loads(capsys.readouterr().err)["event"] == "before"
+    assert "after" in own.getvalue()
+    own.close()
+    log.error("dropped")
+
+
+@pytest.mark.parametrize(("form", "stream"), [("json", Terminal), ("text", io.StringIO)])
+def test_a_variable_chooses_the_format(form: str, stream: type[io.StringIO], monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = stream()
+    monkeypatch.setattr(sys, "stderr", printed)
+    monkeypatch.setenv("RINGCAST_LOG_FORMAT", form)
+    set_up_logs()
+    get_logger("ringcast").error("hello", n=1)
+    assert ('"n": 1' if form == "json" else "n=1") in printed.getvalue()
