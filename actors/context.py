@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
@@ -9,9 +10,10 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, c
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
-from .props import ActorT, Props
+from .props import ActorT, Props, unsubscripted
 from .reminders import At, Every
 from .supervision import PERMANENT, Restart
+from .supervisor import SupervisorT, supervisor_of
 from .topics import Topic, TopicAccess, WhenFull
 
 if TYPE_CHECKING:
@@ -21,6 +23,9 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 A = TypeVar("A")
+
+_checked: weakref.WeakSet[type] = weakref.WeakSet()
+"""The classes that `Context.ref` has checked for a supervisor."""
 
 
 class Timer:
@@ -57,6 +62,7 @@ class Activation(Protocol):
     def ref(self, cls: type[Any], key: Any) -> Any: ...  # noqa: D102
     def open(self, what: str, /, *args: Any, **options: Any) -> Any: ...  # noqa: D102
     async def spawn(self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None) -> Any: ...  # noqa: D102
+    async def supervise(self, cls: type[Any], name: str | None) -> Any: ...  # noqa: D102
     async def stop(self, ref: Any) -> None: ...  # noqa: D102
     async def watch(self, ref: Any) -> None: ...  # noqa: D102
     def timer(self, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]) -> Timer: ...  # noqa: D102
@@ -141,8 +147,32 @@ class Context(LockAccess, TopicAccess):
         return self._activation.caller
 
     def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
-        """Return the ref of a keyed actor; see `Node.ref`."""
-        return cast(ActorT, self._activation.ref(cls, key))
+        """Return the ref of a keyed actor; see `Node.ref`.
+
+        A keyed actor is never the supervised actor of the same name; use `supervise` to find that one. The first ref to
+        a class that is a supervisor, or that a supervisor declares, logs a warning.
+        """
+        ref = self._activation.ref(cls, key)
+        if cls not in _checked:
+            _checked.add(cls)
+            if (supervisor := supervisor_of(unsubscripted(cls))) is not None:
+                self.log.warning(
+                    "context.ref names a second, keyed actor, not the supervised one",
+                    ref=repr(ref),
+                    instead=f"await context.supervise({supervisor.__name__}, name), and its child(name)",
+                )
+        return cast(ActorT, ref)
+
+    async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
+        """Return the cluster's supervisor of this class and name, starting it if necessary; see `Node.supervise`.
+
+        The supervisor does not become a child of this actor, and its start is not part of a durable actor's
+        transaction. Ask it for its workers::
+
+            post = await self.context.supervise(Post)
+            mailer = await post.child("mailer")
+        """
+        return cast(SupervisorT, await self._activation.supervise(unsubscripted(cls), name))
 
     async def spawn(
         self,

@@ -7,9 +7,10 @@ import sys
 
 import click
 
+from ...security.variables import variable
 from .environment import original_environment
 from .findings import Finding, Level, findings
-from .network_interfaces import Interface, interfaces
+from .network_interfaces import Interface, addresses_in_use, interfaces
 from .options import QueryOptions, checked_address, cluster_options, print_json
 from .tables import print_line
 
@@ -43,14 +44,16 @@ _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBL
 def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: tuple[str, ...]) -> None:
     """Diagnose why nodes cannot find or reach each other.
 
-    Tests multicast on each network interface, listens for announcements, and checks every discovered or named node over
-    TCP and UDP. Suggests a fix for each problem. Exits with code 1 if there is a problem.
+    Tests multicast on the cluster's network interfaces, listens for announcements, and checks every discovered or named
+    node over TCP and UDP. Suggests a fix for each problem. Exits with code 1 if there is a problem.
     """
+    trust = options.trust()
+    in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)
     found = asyncio.run(
         findings(
-            options.trust(),
+            trust,
             nodes,
-            _select_interfaces(only),
+            _select_interfaces(in_use),
             original_environment(),
             seconds=seconds,
             limit=options.timeout,

@@ -22,8 +22,8 @@ from ...discovery.address import is_loopback, is_wildcard, split_address
 from ...security.redaction import shown, shown_address
 from ...security.trust import Trust
 from ...security.variables import variable
+from ..clients.announcements import Announced, announcements
 from ..transport.frames import PROTOCOL
-from .announcements import Announced, announcements
 from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
 from .probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
@@ -48,6 +48,7 @@ KNOWN = frozenset(
         "LABELS",
         "LISTEN",
         "LOG",
+        "LOG_FORMAT",
         "SECRET",
         "SECRET_FILE",
         "SPLIT_BRAIN",

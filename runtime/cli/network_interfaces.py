@@ -11,14 +11,17 @@ import contextlib
 import os
 import socket
 import struct
+from collections.abc import Sequence
 
 import ifaddr
 
+from ringcast.errors import ConfigError
 from ringcast.values import dataclass
 
+from ...discovery.address import ListenOn, split_address
 from ...discovery.sources.multicast import SERVICE_TYPE
 
-__all__ = ["ECHO", "Interface", "interfaces", "multicast_fails"]
+__all__ = ["ECHO", "Interface", "addresses_in_use", "interfaces", "multicast_fails"]
 
 GROUP = "224.0.0.251"
 PORT = 5353
@@ -46,6 +49,32 @@ def interfaces() -> list[Interface]:
     return [
         Interface(adapter.name, str(ip.ip)) for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4
     ]
+
+
+def addresses_in_use(listen: str | None, nodes: Sequence[str], *, has_secret: bool) -> tuple[str, ...]:
+    """Return the addresses of the interfaces that a cluster uses, or nothing if it may use all of them.
+
+    Args:
+        listen: The value of ``RINGCAST_LISTEN``.
+        nodes: Addresses of the cluster's nodes.
+        has_secret: Whether a secret was given. Without one, nodes listen only on the loopback.
+    """
+    hosts = [split_address(node)[0] for node in nodes]
+    if listen is not None:
+        with contextlib.suppress(ConfigError):  # no node can be using an invalid setting
+            hosts.append(ListenOn.parse(listen).host)
+    if has_secret and (not hosts or {"0.0.0.0", "::"} & set(hosts)):
+        return ()
+    used = {_source_address(host) for host in hosts}
+    return tuple(one.address for one in interfaces() if one.address in used) or ("127.0.0.1",)
+
+
+def _source_address(host: str) -> str | None:
+    """Return the local address on the route to a host. Connecting a UDP socket sends nothing."""
+    with contextlib.suppress(OSError, TypeError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.connect((host, PORT))
+        return str(probe.getsockname()[0])
+    return None
 
 
 async def multicast_fails(address: str, limit: float = ECHO) -> str | None:

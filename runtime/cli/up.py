@@ -12,6 +12,7 @@ import contextlib
 import importlib
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -25,18 +26,23 @@ import ringcast
 from ringcast.errors import ConfigError, RingcastError
 from ringcast.values import dataclass
 
+from ...actors.props import props
+from ...actors.supervisor import Supervisor
 from ...discovery.address import ListenOn, join_address, split_address
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.source import Seeds, Source
 from ...security.redaction import shown_address
 from ...security.secret import take_secret
 from ...security.secret_passing import secret_file
+from ..logs.setup import set_up_logs
 from ..node.node import Node
 from ..run import run
 from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates
 from .workers import READY, Workers
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
+
+NamedSupervisor = tuple[type[Supervisor], str | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +62,7 @@ class Up:
     alone: bool
     labels: tuple[str, ...]
     as_json: bool
+    supervise: tuple[str, ...] = ()
 
     def node(self) -> Node:
         """Create the node. Options that were not given default to the environment.
@@ -98,6 +105,7 @@ class Up:
         options = [f"{name}={value}" for name, value in given.items() if value is not None]
         options += [f"--seed={seed}" for seed in self.seeds]
         options += [f"--label={label}" for label in self.labels]
+        options += [f"--supervise={supervisor}" for supervisor in self.supervise]
         options += ["--alone"] * self.alone + ["--json"] * self.as_json
         return [*options, "--", *self.modules]
 
@@ -115,6 +123,13 @@ def _labels(context: click.Context, option: click.Parameter, value: tuple[str, .
     for label in value:
         if label.find("=") < 1:
             raise click.BadParameter(f"{label!r} is not of the form name=value", context, option)
+    return value
+
+
+def _supervisors(context: click.Context, option: click.Parameter, value: tuple[str, ...]) -> tuple[str, ...]:
+    for supervisor in value:
+        if not re.fullmatch(r"[\w.]+:\w+(=.{1,200})?", supervisor):
+            raise click.BadParameter(f"{supervisor!r} is not of the form module:Class or module:Class=name")
     return value
 
 
@@ -170,6 +185,13 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     callback=_labels,
     help="Label this node for actor placement. May be repeated.",
 )
+@click.option(
+    "--supervise",
+    metavar="MODULE:CLASS[=NAME]",
+    multiple=True,
+    callback=_supervisors,
+    help="Start this Supervisor unless the cluster already runs it. NAME defaults to CLASS. May be repeated.",
+)
 @click.option("--workers", type=click.IntRange(min=1), help="Run this many node processes, and restart any that exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print each node's ready message as one line of JSON.")
 @click.option("--lifeline", is_flag=True, hidden=True, help="Standard input is a socket to the supervisor.")
@@ -185,15 +207,17 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
     if settings.alone and (settings.seeds or settings.dns):
         raise click.UsageError("--alone disables discovery and cannot be combined with --seed or --dns")
     try:
+        set_up_logs(whole_process=True)
         if workers is not None:
             sys.exit(_supervise(settings, workers))
         stdin = _take_lifeline() if lifeline else None
         node = settings.node()
         import_modules(settings.modules)
+        supervisors = [_import_supervisor(given) for given in settings.supervise]
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     try:
-        stop_requested = run(serve(node, settings, stdin))
+        stop_requested = run(serve(node, settings, stdin, supervisors))
     except RingcastError as error:
         raise click.ClickException(str(error)) from None
     if not stop_requested:
@@ -214,6 +238,25 @@ def import_modules(names: Sequence[str]) -> None:
             importlib.import_module(name)
         except Exception as error:
             raise click.ClickException(f"cannot import module {name!r}: {_reason(name, error)}") from error
+
+
+def _import_supervisor(given: str) -> NamedSupervisor:
+    """Import the class of a ``--supervise`` option.
+
+    Raises:
+        ConfigError: If it is not a supervisor that can start without arguments.
+    """
+    path, _, name = given.partition("=")
+    module, _, class_name = path.partition(":")
+    import_modules([module])
+    cls = getattr(sys.modules[module], class_name, None)
+    if not (isinstance(cls, type) and issubclass(cls, Supervisor)):
+        raise ConfigError(f"--supervise {given}: module {module} has no subclass of Supervisor named {class_name}")
+    try:
+        props(cls)
+    except TypeError as error:
+        raise ConfigError(f"--supervise {given}: {error}") from None
+    return cls, name or None
 
 
 def _reason(name: str, error: Exception) -> str:
@@ -244,7 +287,9 @@ def _supervise(settings: Up, count: int) -> int:
         return asyncio.run(Workers(command, count, together | dict(os.environ) | given).run())
 
 
-async def serve(node: Node, settings: Up, lifeline: socket.socket | None) -> bool:
+async def serve(
+    node: Node, settings: Up, lifeline: socket.socket | None, supervisors: Sequence[NamedSupervisor] = ()
+) -> bool:
     """Run the node until a signal arrives, the lifeline closes or the node stops.
 
     Return whether the stop was requested.
@@ -254,7 +299,7 @@ async def serve(node: Node, settings: Up, lifeline: socket.socket | None) -> boo
     if lifeline is not None:
         on_end(lifeline, stop_requested.set)
     stopping = asyncio.create_task(stop_requested.wait())
-    starting = asyncio.create_task(node.start())
+    starting = asyncio.create_task(_start(node, supervisors))
     ending: asyncio.Task[None] | None = None
     try:
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -279,6 +324,16 @@ async def serve(node: Node, settings: Up, lifeline: socket.socket | None) -> boo
         if lifeline is not None:
             asyncio.get_running_loop().remove_reader(lifeline)
             lifeline.close()
+
+
+async def _start(node: Node, supervisors: Sequence[NamedSupervisor]) -> None:
+    await node.start()
+    try:
+        for cls, name in supervisors:
+            await node.supervise(cls, name)
+    except BaseException:
+        await node.leave()
+        raise
 
 
 def on_stop(stop: Callable[[], None]) -> None:
@@ -327,7 +382,7 @@ def _print_ready(node: Node, settings: Up) -> None:
         count = len(node.members)
         who = f"{count} members" if count > 1 else "alone so far"
         text = f"ringcast {ringcast.__version__}: node {node.id} of cluster {cluster} on {node.address}, {who}"
-    with contextlib.suppress(BrokenPipeError):  # a closed stdout must not stop the node
+    with contextlib.suppress(OSError):  # a closed or full stdout must not stop the node
         sys.stdout.write(f"{text}\n")  # a single write, because the workers share stdout
         sys.stdout.flush()
 

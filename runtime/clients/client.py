@@ -68,7 +68,7 @@ class Client(TopicAccess, TaskMethods):
 
     def __init__(
         self,
-        nodes: str | Source | Sequence[str | Source],
+        nodes: str | Source | Sequence[str | Source] | None = None,
         *,
         credential: str | os.PathLike[str] | Credential | None = None,
         cluster: str | None = None,
@@ -81,7 +81,8 @@ class Client(TopicAccess, TaskMethods):
 
         Args:
             nodes: Node addresses (``"host:port"``) or address sources (`Seeds`, `Dns`). The client connects to one
-                node, and to another when that connection ends.
+                node, and to another when that connection ends. By default, a client without a `credential` finds
+                the nodes that announce themselves on this machine's loopback, as ``Node()`` does.
             credential: The path of a file from ``ringcast secret issue --role client``, reloaded when it changes. By
                 default the client finds the cluster secret as a node would and issues its own credential. This suits
                 processes trusted with the secret, such as the same user's on the same machine.
@@ -101,7 +102,7 @@ class Client(TopicAccess, TaskMethods):
         for place in where:
             if isinstance(place, Zeroconf) or not (isinstance(place, str) or callable(getattr(place, "start", None))):
                 raise ConfigError(f"a client takes addresses 'host:port', Seeds([…]) and Dns(…), not {place!r}")
-        if not where:
+        if not where and (nodes is not None or credential is not None):
             raise ConfigError("a client takes the address of at least one node, such as Client(['10.0.0.5:7400'])")
         set_up_logs()
         credentials = ClientCredentials(credential, secret, cluster)
@@ -183,6 +184,8 @@ class Client(TopicAccess, TaskMethods):
         """Disconnect and fail the pending calls. Safe to call more than once."""
         if self._state == "inherited":  # the parent process still uses the connection
             return
+        if self._state == "running":
+            self._router.require_loop("close")
         was, self._state = self._state, "closed"
         if was == "running":
             await self._uplink.flushed()
@@ -201,7 +204,7 @@ class Client(TopicAccess, TaskMethods):
             f"client {self.name} was connected by process {self._process}, and process {os.getpid()} was forked from "
             f"that: make a new Client here"
         )
-        self._router.routes.version += 1  # invalidate cached routes, so every ref sees `stopped`
+        self._router.routes.invalidate()  # invalidate cached routes, so every ref sees `stopped`
         gateway: GatewayLink | None = vars(self._uplink).get("gateway")
         connection = None if gateway is None else gateway.connection
         transport = None if connection is None else connection.transport
@@ -263,6 +266,8 @@ class Client(TopicAccess, TaskMethods):
 
 
 def _many(nodes: object) -> Sequence[object]:
+    if nodes is None:
+        return ()
     if isinstance(nodes, (list, tuple)):
         return cast("Sequence[object]", nodes)
     raise ConfigError(f"a client takes a list of addresses, such as Client(['10.0.0.5:7400']), not {nodes!r}")
@@ -316,7 +321,9 @@ class _Router(Router):
 
     def _route(self, ref: ActorRef, message: Message) -> Route:
         route: Route | None = ref._route
-        return route if route is not None and route.version == self.routes.version else self.aim(ref, message)
+        if route is None or route.version != self.this_thread.version:
+            return self.aim(ref, message)
+        return route
 
     def _parcel(
         self,

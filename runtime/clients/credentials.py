@@ -20,6 +20,7 @@ from ringcast.errors import ConfigError, HandshakeRefused
 
 from ...security.credential import Credential, is_credential, issue
 from ...security.identity import CLIENT
+from ...security.material import derive_tags
 from ...security.private import path_of
 from ...security.redaction import shown
 from ...security.secret import Secret, Where, find_secret, take_secret
@@ -81,12 +82,13 @@ class _Issued:
                 written = os.stat(self._path).st_mtime_ns
         if made is None or made.until - now < OWN_TTL / 2 or written != self._written:  # the key may be gone
             self._written = written
-            if self._path is not None:
-                secret = Secret.read(self._path)
-            else:
-                secret = Secret.parse(self._data, "the secret that was given as bytes")
-            made = self._credential = issue(secret, self._cluster, CLIENT, OWN_NAME, now=now, ttl=OWN_TTL)
+            made = self._credential = issue(self.secret(), self._cluster, CLIENT, OWN_NAME, now=now, ttl=OWN_TTL)
         return made
+
+    def secret(self) -> Secret:
+        if self._path is not None:
+            return Secret.read(self._path)
+        return Secret.parse(self._data, "the secret that was given as bytes")
 
 
 class ClientCredentials:
@@ -143,6 +145,10 @@ class ClientCredentials:
         if found is not self._read:  # a new credential's authorities replace the learned ones
             self._read, self._nodes, self._context = found, None, None
         return found if self._nodes is None else found.learned(self._nodes)
+
+    def discovery_tags(self) -> tuple[str, ...]:
+        """Return the tags that the cluster's nodes announce. Only a client that holds the secret knows them."""
+        return derive_tags(self._origin.secret().keys, self.cluster) if isinstance(self._origin, _Issued) else ()
 
     def dialling(self) -> ssl.SSLContext:
         """Return the TLS context for connecting to a node.

@@ -181,7 +181,7 @@ class Uplink:
         make_connection: Callable[..., Connection],
         max_message_bytes: int,
     ) -> None:
-        """Store the node addresses and sources; see `Client`.
+        """Store the node addresses and sources; without any, nodes are searched for on this machine.
 
         Raises:
             ConfigError: If an address is malformed.
@@ -190,6 +190,7 @@ class Uplink:
         self.router = router
         self.sources = [place for place in where if not isinstance(place, str)]
         self.addresses: list[str] = []
+        self._searches = not where
         for place in where:
             if isinstance(place, str):
                 try:
@@ -242,6 +243,8 @@ class Uplink:
         """Try each address in turn, with exponential backoff between rounds."""
         delay, logged = FIRST_RETRY, ""
         while not self._stopped:
+            if self._searches:
+                await self._search()
             for address in self._in_order():
                 try:
                     await self._attempt(address)
@@ -259,6 +262,16 @@ class Uplink:
             await asyncio.sleep(delay * (0.75 + self._rng.random() / 2))
             delay = min(delay * 2, LAST_RETRY)
 
+    async def _search(self) -> None:
+        """Replace the addresses with those that the cluster's nodes announce on the loopback."""
+        from .announcements import discover_local  # deferred: zeroconf is slow to import
+
+        try:
+            self.addresses = list(dict.fromkeys(await discover_local(self.credentials.discovery_tags())))
+        except (OSError, ConfigError) as error:
+            self.log.warning("cannot search for nodes; give the client an address", reason=str(error))
+        self.errors.clear()
+
     def _in_order(self) -> list[str]:
         """Return the addresses shuffled, starting with nodes that need to see a renewed certificate."""
         waiting: set[str] = set()
@@ -269,6 +282,8 @@ class Uplink:
 
     def explain(self) -> str:
         """Return a readable explanation of why no node is connected."""
+        if not self.addresses and self._searches:
+            return f"no node of cluster {self.credentials.cluster!r} announces itself on this machine"
         if not self.addresses:
             return "no address of a node is known"
         return "; ".join(f"{address}: {error or type(error).__name__}" for address, error in self.errors.items())

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from ringcast import Node, Seeds, Zeroconf
-from ringcast.runtime.cli.announcements import Announced, announcements
 from ringcast.runtime.cli.network_interfaces import interfaces, multicast_fails
 from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
+from ringcast.runtime.clients.announcements import Announced, announcements
 from ringcast.security.material import FromSecret
 from ringcast.security.private import create_private
 from ringcast.security.secret import Key, Secret, new_key

@@ -9,10 +9,10 @@ import pytest
 
 import ringcast
 from ringcast.runtime.cli import findings as doctor
-from ringcast.runtime.cli.announcements import Announced
 from ringcast.runtime.cli.findings import KNOWN, Finding, Level
 from ringcast.runtime.cli.network_interfaces import Interface
 from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure
+from ringcast.runtime.clients.announcements import Announced
 from ringcast.security.material import FromSecret
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust

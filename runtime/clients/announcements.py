@@ -1,6 +1,6 @@
 """Listens for the zeroconf announcements of nodes, without announcing this process.
 
-A node's `Zeroconf` source also announces, but nodes must not try to connect to a command. Announcements are not
+A node's `Zeroconf` source also announces, but nodes must not try to connect to a client. Announcements are not
 authenticated: a node proves its identity later, in the TLS handshake.
 """
 

@@ -1,0 +1,91 @@
+"""Repeats an ask that failed for a passing reason, as far as its `Certainty` makes that safe."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import field
+from typing import ParamSpec, TypeVar
+
+from ringcast.errors import NOT_SENT, CallError, CallTimeout, ConfigError, MailboxFull, StoreError, Unreachable
+from ringcast.values import dataclass
+
+from .messages import Message
+from .ref import ActorRef, display
+from .supervision import Backoff
+from .verbs import message_parts
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """`retry` with other settings: ``await Retry(attempts=10, idempotent=True)(lamp.turn, "on")``.
+
+    Attributes:
+        attempts: The maximum number of calls, including the first. Each has the ref's full timeout.
+        backoff: The delays between the calls.
+        idempotent: Declare that the handler may safely run twice, so that any certainty allows a retry.
+    """
+
+    attempts: int = 7
+    backoff: Backoff = field(default_factory=Backoff)
+    idempotent: bool = False
+
+    def __post_init__(self) -> None:
+        """Validate the settings."""
+        if type(self.attempts) is not int or self.attempts < 1:
+            raise ConfigError(f"Retry(attempts={self.attempts!r}): it takes a whole number, at least 1")
+        if not isinstance(self.backoff, Backoff):
+            raise ConfigError(f"Retry(backoff={self.backoff!r}): it takes a Backoff(…)")
+
+    async def __call__(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Ask, and return the first reply; see `retry`."""
+        ref, message = message_parts(method, "retry")
+        if message.streams:
+            raise TypeError(f"{message.name} streams its reply, and a stream cannot be resumed: iterate over it")
+        may_run_twice = self.idempotent or _is_idempotent(ref, message)
+        uncertain: Exception | None = None
+        attempt = 1
+        while True:
+            try:
+                return await method(*args, **kwargs)
+            except (Unreachable, MailboxFull, CallTimeout, StoreError) as error:
+                if not _has_not_run(error, ref, message):
+                    if not may_run_twice:
+                        raise
+                    uncertain = error
+                if attempt == self.attempts:
+                    if uncertain is None or uncertain is error:
+                        raise
+                    raise uncertain from error  # NOT_SENT would be untrue of the attempts as a whole
+            await asyncio.sleep(self.backoff.delay(attempt, random.Random()))
+            attempt += 1
+
+
+async def retry(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    """Ask, and ask again while that is safe: ``await retry(cart.add, "tea")``.
+
+    `Unreachable`, `MailboxFull` and `CallTimeout` are retried if the handler has certainly not run. If it may have run,
+    they and `StoreError` are retried only for a `read_only` handler, or for a call with an idempotency key to a durable
+    actor. Other errors are raised at once. There are 7 attempts with about 6 s of delays in all; see `Retry`.
+    """
+    return await Retry()(method, *args, **kwargs)
+
+
+def _is_idempotent(ref: ActorRef, message: Message) -> bool:
+    """Return whether a second run is harmless. Only durable actors remember a key when their node is lost."""
+    has_key = ref._options is not None and ref._options.idempotency_key is not None
+    return message.options.read_only or (has_key and message.is_transaction)
+
+
+def _has_not_run(error: Exception, ref: ActorRef, message: Message) -> bool:
+    """Return whether this very call was not sent. A handler that did run may pass on the error of a call of its own."""
+    return (
+        isinstance(error, CallError)
+        and error.certainty is NOT_SENT
+        and error.actor == display(ref._type_name, ref._key)
+        and error.method in (None, message.name)
+    )
