@@ -3,6 +3,7 @@
 * In an ask, the exception is raised at the caller and the actor keeps running.
 * A tell, a hook or a timer has no waiting caller, so the actor fails and its supervisor decides.
 * Subclasses of `Fatal` and the classes in ``restart_on`` fail the actor in an ask too.
+* So does `SystemExit`, alone or in a group, which asks to end the program: only the actor ends.
 * Wrong arguments never fail the actor: the handler has not run, so the state is intact.
 
 References:
@@ -36,6 +37,7 @@ def blame(error: BaseException, *, is_asked: bool, has_run: bool, failures: tupl
         failures: Exceptions that always fail the actor: `Fatal` and the class's ``restart_on``.
     """
     caller = Blame.CALLER if is_asked else Blame.NOBODY
-    if has_run and (not is_asked or isinstance(error, failures)):
+    is_exit = isinstance(error, (SystemExit, BaseExceptionGroup)) and not isinstance(error, Exception)
+    if has_run and (not is_asked or is_exit or isinstance(error, failures)):
         return caller | Blame.SUPERVISOR
     return caller

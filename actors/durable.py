@@ -7,11 +7,10 @@ two turns that share the state could not be committed or rolled back separately.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_origin
 
 from .actor import Actor, ClassKeywords, forget_class
-from .messages import options_of
+from .methods import Method, method_of
 from .signatures import signature
 
 __all__ = ["DurableActor"]
@@ -97,8 +96,8 @@ def _check(cls: type[DurableActor[Any]]) -> None:
         if base in (DurableActor, Actor, Generic, object):
             continue
         for attribute, value in vars(base).items():
-            if not attribute.startswith("_") and inspect.isroutine(value):
-                _check_handler(f"{name}.{attribute}", value)
+            if not attribute.startswith("_") and (method := method_of(attribute, value)) and not method.is_static:
+                _check_handler(f"{name}.{attribute}", method)
     kind = cls.__state_type__
     if kind is None and cls.__state_parameter__ is _STATE and Generic not in cls.__bases__:
         raise TypeError(f"class {name}: say what its state is, such as DurableActor[Balance]")
@@ -118,14 +117,14 @@ def _check(cls: type[DurableActor[Any]]) -> None:
         )
 
 
-def _check_handler(where: str, function: Callable[..., Any]) -> None:
-    options = options_of(function)
+def _check_handler(where: str, method: Method) -> None:
+    options = method.options
     if options.reentrant:
         raise TypeError(
             f"{where} is reentrant, and a turn of a durable actor is a transaction, which cannot be interleaved: "
             f"leave out reentrant=True, or make the handler read_only"
         )
-    if inspect.isasyncgenfunction(function) and not options.read_only:
+    if method.streams and not options.read_only:
         raise TypeError(
             f"{where} streams, and would hold its transaction open for as long as its reader likes: "
             f"mark it @handler(read_only=True), or return a list"

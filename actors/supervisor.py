@@ -10,6 +10,7 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from itertools import islice
+from types import CodeType
 from typing import Any, TypeVar, Unpack, cast
 
 from ringcast.values import dataclass
@@ -106,6 +107,29 @@ class Supervisor(Actor, ABC):
             more = f" and {len(children) - NAMES_SHOWN} more" if len(children) > NAMES_SHOWN else ""
             raise LookupError(f"{type(self).__name__} has no child {name!r}; it has {names}{more}")
         return found
+
+
+def supervisor_of(cls: type[Any]) -> type[Supervisor] | None:
+    """Return `cls` if it is a supervisor, or else an imported supervisor whose `children` method names it.
+
+    This is a guess for a warning: `children` can only be called on the node where its supervisor runs.
+    """
+    if issubclass(cls, Supervisor):
+        return cls
+    supervisors = Supervisor.__subclasses__()
+    while supervisors:
+        supervisor = supervisors.pop()
+        supervisors += supervisor.__subclasses__()
+        children = supervisor.children
+        if inspect.isfunction(children) and any(
+            children.__globals__.get(name) is cls for name in _names_in(children.__code__)
+        ):
+            return supervisor
+    return None
+
+
+def _names_in(code: CodeType) -> set[str]:
+    return set(code.co_names).union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
 def specs_of(supervisor: Supervisor) -> list[ChildSpec]:

@@ -22,7 +22,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-def _parts(method: object, verb: str) -> tuple[ActorRef, Message]:
+def message_parts(method: object, verb: str) -> tuple[ActorRef, Message]:
     """Return the ref and the message behind a bound method of a ref.
 
     Raises:
@@ -53,11 +53,11 @@ async def tell(method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs
         Unreachable: If no node hosting the actor could be reached before the timeout.
         CodecError: If an argument cannot be serialized.
     """
-    try:  # `_parts`, inlined for the common case
+    try:  # `message_parts`, inlined for the common case
         ref: ActorRef = method.__self__  # type: ignore[attr-defined]
         message: Message = method.__ringcast_message__  # type: ignore[attr-defined]
     except AttributeError:
-        ref, message = _parts(method, "tell")
+        ref, message = message_parts(method, "tell")
     if message.streams:
         raise TypeError(f"{message.name} streams its reply, and tell cannot receive one: iterate over it")
     waiting = ref._caller.tell(ref, message, args, kwargs)
@@ -105,7 +105,7 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
 
     The call does not inherit the current turn's deadline and call chain. Cancelling the task cancels the call.
     """
-    ref, message = _parts(method, "submit")
+    ref, message = message_parts(method, "submit")
     if message.streams:
         raise TypeError(f"{message.name} streams its reply, and submit waits for one answer: iterate over it")
     context = copy_context()

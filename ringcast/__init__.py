@@ -14,6 +14,7 @@ from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
 from .actors.props import Props, props
 from .actors.ref import Ref, is_ref
 from .actors.reminders import At, Every
+from .actors.retries import Retry, retry
 from .actors.supervision import (
     PERMANENT,
     TEMPORARY,
@@ -147,6 +148,7 @@ __all__ = [
     "RestForOne",
     "Restart",
     "Results",
+    "Retry",
     "Ring",
     "RingcastError",
     "SecurityError",
@@ -169,6 +171,7 @@ __all__ = [
     "is_ref",
     "named",
     "props",
+    "retry",
     "run",
     "submit",
     "task",

@@ -101,4 +101,4 @@ def _no_secret_of_another_test(monkeypatch: pytest.MonkeyPatch) -> None:  # pyri
 def _logs_of_a_node() -> None:  # pyright: ignore[reportUnusedFunction]
     """Configure logging before any test captures it: structlog's default takes 0.1 s to render a traceback."""
     load()
-    set_up_logs()
+    set_up_logs(whole_process=True)

@@ -189,11 +189,12 @@ class Cell(Mailbox):
             if self.actor is None:
                 refusal = host.start_failed(self, error)
                 self._end_inline(runner)
+                if isinstance(error, KeyboardInterrupt):
+                    raise
                 raise refusal(envelope) from error
             classified = classify_error(self, message, error)
             has_run = classified is error
-            if has_run:
-                runner.renew()
+            runner.renew()
             if blame(error, is_asked=True, has_run=has_run, failures=self.kind.actor.failures) & Blame.SUPERVISOR:
                 host.failed(self, error, envelope)
             self._end_inline(runner)
@@ -338,7 +339,7 @@ class Cell(Mailbox):
                 return True
             self.actor = None
             raise
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             self.actor = None
             self.host.start_failed(self, error)
             return False
@@ -422,7 +423,7 @@ class Cell(Mailbox):
                 slice_end = now + runners.share()
                 shed(self, now, now - left_off)
                 continue
-            if self.side and not mailbox[0][0].options.read_only and self._has_readers():
+            if self.side and mailbox[0][0].waits_for_readers and self._has_readers():
                 self.current = None
                 if not await self._readers_done() or self.fault is not None:
                     return
@@ -561,8 +562,10 @@ class Cell(Mailbox):
         whose = blame(error, is_asked=sink is not None, has_run=not not_called, failures=self.kind.actor.failures)
         if sink is not None:
             sink.fail(number, error)
-            if not isinstance(error, (Exception, asyncio.CancelledError)) and not whose & Blame.SUPERVISOR:
+            if isinstance(error, (KeyboardInterrupt, GeneratorExit)) and not whose & Blame.SUPERVISOR:
                 raise error
+        elif isinstance(error, KeyboardInterrupt):
+            raise error
         elif not whose:
             self.host.dead_letter(self, envelope, str(error))
         if not whose & Blame.SUPERVISOR:

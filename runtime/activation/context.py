@@ -89,6 +89,15 @@ class ActivationContext:
         await self._permit()
         return await self._cell.host.lifecycle.spawn(props, name, restart, on, self._cell)
 
+    async def supervise(self, cls: type[Any], name: str | None) -> Any:
+        """Find or start a supervisor under the cluster's root."""
+        await self._permit()
+        token = current_turn.set(None)  # a transaction would defer the start, and the caller wants to ask it now
+        try:
+            return await self._cell.host.lifecycle.supervise(cls, name)
+        finally:
+            current_turn.reset(token)
+
     async def stop(self, ref: Any) -> None:
         """Stop an actor. This actor and its ancestors stop only after the running turn."""
         await self._permit()

@@ -469,7 +469,7 @@ class Host:
             try:
                 async with asyncio.timeout(self.lifecycle.patience):
                     await cell.run_on_stop(actor, reason)
-            except Exception as error:
+            except (Exception, SystemExit) as error:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
         await cell.end_tasks()
         cell.actor = None

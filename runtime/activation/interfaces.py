@@ -94,6 +94,10 @@ class Lifecycle(Protocol):
         """Start an actor as a child of `parent`, or return the running actor of that name."""
         ...
 
+    async def supervise(self, cls: type[Any], name: str | None) -> ActorRef:
+        """Start a supervisor under the root, or return the running one of that name."""
+        ...
+
     async def stop(self, ref: Any, by: Cell | None = None) -> None:
         """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
         ...

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, CallTimeout, Certainty, WrongArguments
 
 from ...actors.messages import Message
+from ...actors.methods import is_binding_error
 from ..flow.queue_delay import LONG, QueueDelay
 from ..flow.refusals import crowded_out, mailbox_full
 from .envelope import Envelope, Sink
@@ -70,7 +71,7 @@ def forget_cancel(cell: Cell, task: asyncio.Task[Any]) -> None:
 
 def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseException:
     """Return `WrongArguments` if the error came from binding the handler's arguments, otherwise the error itself."""
-    if isinstance(error, TypeError) and error.__traceback__ is not None and error.__traceback__.tb_next is None:
+    if isinstance(error, TypeError) and is_binding_error(message.function, error):
         return WrongArguments(
             f"{cell.name}: {error}",
             certainty=NOT_SENT,

@@ -26,7 +26,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from typing import Any, Final, Protocol, cast
 
-from ...actors.turn import Turn, set_turn
+from ...actors.turn import Turn, current_turn, set_turn
 
 SLICE = 0.003
 """Seconds that one drain may run before it yields to the loop."""
@@ -142,6 +142,7 @@ class Runner:
                 job, self._job = self._job, None
                 if job is not None:
                     await job()
+                    del job  # it refers to the future that the turn first waited for
                     if not pool.take_back(self):
                         return
                 self._park = pool.loop.create_future()
@@ -222,6 +223,13 @@ class Runners:
             return False
         self.parked.append(runner)
         return True
+
+    def forget_turns(self) -> None:
+        """Make the parked runners release their last messages. Called periodically, so that a turn pays nothing."""
+        for runner in self.parked:
+            if runner.context.get(current_turn) is not None:
+                runner.run(set_turn, None)
+                runner.renew()
 
     def discard(self, runner: Runner) -> None:
         """End a runner whose context an inline turn has left dirty."""

@@ -8,12 +8,14 @@ at the owner.
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import aclosing
 from time import monotonic
 from typing import TYPE_CHECKING
 
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout
 
+from ...actors.turn import DEADLINE, running_turn, set_turn
 from .envelope import Envelope
 
 if TYPE_CHECKING:
@@ -75,6 +77,10 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
     assert sink is not None
     # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
     limit = deadline.limit if isinstance(deadline, StreamDeadline) else max(deadline - monotonic(), 0.0)
+    turn = running_turn()
+    assert turn is not None
+    # A stream outlives the deadline of its request, so the calls that it makes must not inherit that deadline.
+    set_turn((cell, turn[1], (*envelope[:DEADLINE], math.inf, *envelope[DEADLINE + 1 :])))
     outflow = Outflow(cell)
     flows = cell.host.outflows
     flows[sink, number] = outflow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
@@ -52,7 +53,7 @@ def start_timer(
             cell.timers.discard(timer)
 
     timer = Timer(cancel)
-    handle = loop.call_later(first, tick)
+    handle = loop.call_later(first, tick, context=Context())  # the current context would keep the turn's message
     if cell.timers is None:
         cell.timers = set()
     cell.timers.add(timer)

@@ -19,12 +19,12 @@ from ...discovery.transport.preamble import preamble
 from ...security.channels import CONTROL
 from ...security.streams import dialled
 from ...security.trust import Trust, explained
+from ..clients.announcements import discover_local
 from ..node.control import framed, opened
 from ..reports.reports import NoAnswerError as NoAnswerError
 from ..reports.reports import RefusedError
 from ..reports.shapes import MemberRow
 from ..transport.frames import HEAD
-from .announcements import discover_local
 
 MAX_ANSWER = 64 << 20
 

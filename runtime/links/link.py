@@ -7,7 +7,6 @@ does the sending.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from time import monotonic
@@ -366,7 +365,9 @@ class Link(Outbound):
         if is_idle and (is_first or monotonic() < self._inline_until):
             try:
                 value = cell.run_now(envelope, now)
-            except (Exception, asyncio.CancelledError) as error:
+            except KeyboardInterrupt:
+                raise
+            except BaseException as error:
                 cell.owe(self, message)
                 self.fail(number, error)
                 return

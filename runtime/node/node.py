@@ -51,6 +51,7 @@ from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
 from .options import hosted, options, store_option
+from .pending_work import reporting_pending_work
 from .rerun import renewed, reopened
 from .watchdog import Watchdog
 
@@ -59,6 +60,9 @@ A = TypeVar("A")
 
 STOP_NOTICE_TIMEOUT = 1.0
 """Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
+
+EXIT_TIMEOUT = 3.0
+"""Seconds for the handover of a node that is still running when its event loop shuts down."""
 
 REFRESH = 1.0
 """Seconds between checks of the secret and certificate files."""
@@ -200,7 +204,7 @@ class Node(LockAccess, TopicAccess, TaskMethods):
     def _assemble(self) -> None:
         """Create the parts and the state for one run of the node."""
         self._state = "new"
-        self._left: asyncio.Future[None] | None = None
+        self._left: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
         self._has_membership = True
         self._changed = asyncio.Event()
@@ -267,7 +271,8 @@ class Node(LockAccess, TopicAccess, TaskMethods):
             raise
         self._forget_definitions = on_defined(self._class_defined)
         self._class_defined()  # announce classes that were defined while joining
-        self._watchdog.start(self._loop)
+        self._watchdog.start(self._loop, self._host.runners.forget_turns)
+        self._host.background(self._leave_with_loop())
         self._host.background(self._follow_trust())
         self._router.stopped = None
         serve_unpickled_refs(self._router, self._options.cluster, self._host.kinds)
@@ -298,21 +303,43 @@ class Node(LockAccess, TopicAccess, TaskMethods):
         if self._state in ("new", "stopped"):
             self._state = "stopped"
             return
+        self._router.require_loop("leave")
         if self._state == "starting":
             self._joining.cancel()
             await self._has_begun.wait()
             if not self._is_running:
                 return
         if self._left is None:
-            self._left = asyncio.ensure_future(self._leave())
+            task = asyncio.current_task()
+            is_interrupted = task is not None and task.cancelling() > 0
+            self._left = asyncio.ensure_future(self._leave(self._config.drain_timeout, is_interrupted=is_interrupted))
         await asyncio.shield(self._left)
 
-    async def _leave(self) -> None:
+    async def _leave_with_loop(self) -> None:
+        """Stop the node when all tasks are cancelled: `asyncio.run` does that at its end, and at a second Ctrl-C."""
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._loop.create_future()
+        leaving, task = self._left, asyncio.current_task()
+        assert task is not None
+        task.uncancel()  # or `asyncio.timeout` would raise `CancelledError`
+        if self._state == "stopped":
+            self._host.runners.close()
+        elif self._state != "inherited" and (leaving is None or leaving.cancelling()):
+            self._left = task
+            await self._leave(0.0, limit=EXIT_TIMEOUT if leaving is None else 0.0)
+
+    async def _leave(self, patience: float, *, limit: float | None = None, is_interrupted: bool = False) -> None:
         self._state = "leaving"
         self._host.is_leaving = True
         self._forget_definitions()
+        self._forget_definitions = _nothing
         if self._has_membership:
-            await self._hand_over(self._config.drain_timeout)
+            with reporting_pending_work(self._host, patience, is_interrupted=is_interrupted):
+                try:
+                    async with asyncio.timeout(limit):
+                        await self._hand_over(patience)
+                except TimeoutError:
+                    self._parts.lease_watch.end()
         else:  # membership has failed, so there is no lease or view for a handover
             self._parts.lease_watch.end()
             await asyncio.gather(self._host.drain(0.0), self._parts.gateway.leave(0.0))
@@ -414,14 +441,14 @@ class Node(LockAccess, TopicAccess, TaskMethods):
         self._require_running("spawn")
         return cast(A, await self._spawner.spawn(props, name, restart, on, None))
 
-    async def supervise(self, cls: type[SupervisorT], name: str) -> SupervisorT:
+    async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
         """Start a supervisor and its children once per cluster, and return the supervisor's ref.
 
         If a supervisor of this class and name exists, its ref is returned instead.
 
         Args:
             cls: A subclass of `Supervisor` whose constructor needs no arguments.
-            name: The supervisor's name. Each name has its own supervision tree.
+            name: The supervisor's name, by default that of its class. Each name has its own supervision tree.
 
         Raises:
             TypeError: If `cls` is not such a class.
@@ -613,7 +640,7 @@ class Node(LockAccess, TopicAccess, TaskMethods):
         self._forget_definitions()
         router, gate = self._router, self._parts.gate
         router.stopped = self._fork_explanation
-        router.routes.version += 1  # makes every ref check `router.stopped`
+        router.routes.invalidate()  # makes every ref check `router.stopped`
         gate.until = gate.until_monotonic = NEVER
         self._parts.lease_watch.forked(self._fork_explanation)
         peers = {split_address(member.address) for member in self._kinds.members.values()}
@@ -670,6 +697,7 @@ class Node(LockAccess, TopicAccess, TaskMethods):
     def _require_running(self, what: str) -> None:
         if self._state not in ("running", "leaving"):
             self._refuse(what)
+        self._router.require_loop(what)
 
     def _refuse(self, what: str) -> NoReturn:
         if self._state == "inherited":

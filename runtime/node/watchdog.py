@@ -7,11 +7,15 @@ After a much longer time, the node gives up its membership.
 Time in which the whole process was suspended (Ctrl+Z, ``docker pause``, machine sleep or snapshot) does not count,
 whichever thread wakes first. A suspension shows as a late check with almost no CPU time used. Code that holds the GIL
 also delays the check, but uses CPU time.
+
+An interactive session never gives its node up: IPython runs the loop only during a cell that awaits, and a notebook's
+cell may block it for as long as its author likes. The same holds between two calls of `run_until_complete`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import builtins
 import sys
 import threading
 import traceback
@@ -64,8 +68,9 @@ class Watchdog:
         """Total seconds the process was suspended, up to now and up to the last heartbeat."""
         self._thread = TickThread(f"ringcast watchdog {node_id}", BEAT, self._look)
 
-    def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Start watching. Must be called on the loop's thread."""
+    def start(self, loop: asyncio.AbstractEventLoop, tidy: Callable[[], None] = lambda: None) -> None:
+        """Start watching, and call `tidy` at each heartbeat. Must be called on the loop's thread."""
+        self._tidy = tidy
         self._loop = loop
         self._watched = threading.get_ident()
         self._checked_at, self._cpu_time = monotonic(), process_time()
@@ -107,6 +112,7 @@ class Watchdog:
         self.on_beat()
         self._beat, self._suspended_at_beat = now, self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
+        self._tidy()
 
     def _late(self, now: float) -> float:
         """Return how many seconds the heartbeat is overdue, excluding known suspensions."""
@@ -128,8 +134,10 @@ class Watchdog:
             self._log.warning(
                 "this process did not run: it was stopped, or its machine was; it goes on", for_seconds=round(paused, 1)
             )
+        if not self._loop.is_running() and not self._loop.is_closed():
+            self._beat, self._suspended_at_beat = now, self._suspended
         beat, late = self._beat, self._late(now)
-        if late >= self._stuck_after:
+        if late >= self._stuck_after and not hasattr(builtins, "__IPYTHON__"):
             self._log.critical("the event loop stood still for too long: the node is given up", for_seconds=late)
             self.has_given_up = True
             self._give_up()

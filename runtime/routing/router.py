@@ -11,6 +11,7 @@ import asyncio
 import math
 import os
 import weakref
+from asyncio import _get_running_loop as running_loop
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
@@ -91,6 +92,7 @@ class Router:
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
         self.calls: dict[int, Call] = {}
         self.routes = Routes(node_id, self.calls, lease_watch)
+        self.this_thread = self.routes.this_thread
         self.in_flight = InFlight(in_flight_bytes)
         self.link_in_flight_bytes = link_in_flight_bytes
         self.sink = self.routes.sink = LocalSink(self, node_id)
@@ -106,7 +108,7 @@ class Router:
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | tuple[Any]:
         """Send an ask at once; see `Caller.ask`. The common case is written out, for speed."""
         route: Route | None = ref._route
-        if route is None or route.version != self.routes.version:
+        if route is None or route.version != self.this_thread.version:
             route = self.aim(ref, message)
         if kwargs or ref._options is not None or running_turn() is not None or self.holding:
             return self._ask(ref, route, message, args, kwargs, None)
@@ -135,7 +137,9 @@ class Router:
             if may_begin:
                 try:
                     value = cell.run_now(envelope, now)
-                except (Exception, asyncio.CancelledError) as error:
+                except KeyboardInterrupt:
+                    raise
+                except BaseException as error:
                     return self._failed(route, error)
                 if value is not NOT_NOW and value is not SUSPENDED:
                     if monotonic() >= self.gate.until_monotonic:
@@ -215,7 +219,9 @@ class Router:
             return None
         try:
             value = cell.run_now(envelope, now)
-        except (Exception, asyncio.CancelledError) as error:
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
             return self._failed(route, error)
         if value is NOT_NOW:
             return None
@@ -315,7 +321,7 @@ class Router:
     ) -> Awaitable[None] | None:
         """Send a tell; see `Caller.tell`. The common case is written out, for speed."""
         route: Route | None = ref._route
-        if route is None or route.version != self.routes.version:
+        if route is None or route.version != self.this_thread.version:
             route = self.aim(ref, message)
         if kwargs or ref._options is not None or running_turn() is not None:
             return self._tell(ref, route, message, args, kwargs)
@@ -527,7 +533,8 @@ class Router:
         """Return the error for a stream that yielded nothing within its timeout."""
         name = display(ref._type_name, ref._key)
         return CallTimeout(
-            f"{name}.{message.name} yielded nothing for {limit:.1f} s; give it more with using(ref, timeout=…)",
+            f"{name}.{message.name} yielded nothing for {limit:.1f} s; give it more with using(ref, timeout=…), or "
+            f"let it be quiet for any time with @handler(timeout=math.inf)",
             certainty=MAYBE_EXECUTED,
             actor=name,
             method=message.name,
@@ -574,12 +581,8 @@ class Router:
         """
         if self.stopped is not None:
             raise NodeStopped(self.stopped, certainty=NOT_SENT, method=message.name, node=self.node_id)
-        if asyncio.get_running_loop() is not self.loop:
-            what = f"{display(ref._type_name, ref._key)}.{message.name}"
-            raise RuntimeError(
-                f"{what} was called in another event loop than the one of node {self.node_id}; from a thread: "
-                f"asyncio.run_coroutine_threadsafe(ref.{message.name}(…), loop).result(), with the node's loop"
-            )
+        if running_loop() is not self.loop:
+            self.require_loop(f"{display(ref._type_name, ref._key)}.{message.name}")
         try:
             route = self.routes.to(ref._type_name, ref._key, ref._node)
         except CallError as error:
@@ -587,7 +590,16 @@ class Router:
             self.host.kinds.named(ref._type_name).count_error(error)
             raise
         ref._route = route
+        self.this_thread.version = self.routes.version
         return route
+
+    def require_loop(self, what: str) -> None:
+        """Raise `RuntimeError` unless the caller runs on this router's event loop."""
+        if running_loop() is not self.loop:
+            raise RuntimeError(
+                f"{what} was called in another event loop than the one of node {self.node_id}; from a thread: "
+                f"asyncio.run_coroutine_threadsafe(ref.method(…), loop).result(), with the node's loop"
+            )
 
     # ---- local delivery ----------------------------------------------------------------------
 
@@ -638,6 +650,8 @@ class Router:
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """See `Caller.watch`."""
+        if self.stopped is None:
+            self.require_loop("watching")
         return await self.host.lifecycle.watch(ref, notice)
 
     def stats(self) -> dict[str, int | float]:

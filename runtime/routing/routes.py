@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 from collections import deque
 from collections.abc import Collection
 from itertools import islice
@@ -76,6 +77,16 @@ def _is_counted(call: Call) -> bool:
     return call.deadline < math.inf and not call.message.options.read_only
 
 
+class ThreadVersion(threading.local):
+    """`Routes.version` as last seen by `Router.aim` on the current thread.
+
+    Only the node's thread gets that far, so the comparison that detects a stale route also detects a foreign thread.
+    """
+
+    NONE = -2
+    version = NONE
+
+
 class Routes:
     """One node's routes and their queued messages."""
 
@@ -90,6 +101,7 @@ class Routes:
         self.locator: Locator
         self.version = 1
         """Incremented with each view. A route with another version is stale."""
+        self.this_thread = ThreadVersion()
         self.view_number = 0
         self._node_id = node_id
         self._lease_watch = lease_watch
@@ -189,9 +201,14 @@ class Routes:
                 self.host.dead.add(route.name, parcel.message.name, str(error))
             self._refuse(parcel, error)
 
+    def invalidate(self) -> None:
+        """Make all routes stale."""
+        self.version += 1
+        self.this_thread.version = ThreadVersion.NONE
+
     def view_changed(self, number: int) -> None:
         """Invalidate all routes, and immediately resolve those with queued messages."""
-        self.version += 1
+        self.invalidate()
         self.view_number = number
         for route in [route for route in self._routes.values() if route.waiting]:
             self._resolve_or_fail(route)
@@ -657,7 +674,7 @@ class Routes:
 
     def stop(self, why: str) -> None:
         """Fail all queued messages with `NodeStopped`."""
-        self.version += 1
+        self.invalidate()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         for route in self._routes.values():

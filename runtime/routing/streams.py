@@ -62,7 +62,8 @@ class StreamReader(AsyncIterator[Any]):
                 raise error
             if self._ended:
                 raise StopAsyncIteration
-            self._wake = asyncio.get_running_loop().create_future()
+            self._router.require_loop(self._call[1].name)
+            self._wake = self._router.loop.create_future()
             try:
                 async with asyncio.timeout(self.limit):
                     await self._wake
@@ -77,6 +78,7 @@ class StreamReader(AsyncIterator[Any]):
                 self._wake = None
         self._taken += 1
         if self._taken >= WINDOW // 2 and not self._ended:
+            self._router.require_loop(self._call[1].name)
             self._router.pull(self._number, self._taken)
             self._taken = 0
         return self._items.popleft()
@@ -84,6 +86,8 @@ class StreamReader(AsyncIterator[Any]):
     async def aclose(self) -> None:
         """Close the stream and cancel its handler. Safe to call repeatedly."""
         if not self._ended:
+            if self._number:
+                self._router.require_loop("aclose")
             self._finish()
             if self._number:
                 self._router.abandon(self._number)

@@ -58,6 +58,10 @@ class Lifecycle:
         """Start an actor as a child of `parent`, or return the running actor of that name."""
         return await self.spawner.spawn(props, name, restart, on, parent)
 
+    async def supervise(self, cls: type[Any], name: str | None) -> ActorRef:
+        """Start a supervisor under the root, or return the running one of that name."""
+        return await self.spawner.supervise(cls, name)
+
     async def stop(self, ref: Any, by: Cell | None = None) -> None:
         """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
         is_child = by is not None and by.children is not None and ref in by.children

@@ -144,13 +144,13 @@ class Spawner:
             children = self._lifecycle.supervisors.ensure_children(parent)
             self._lifecycle.supervisors.execute(parent, children, children.gone(ref))
 
-    async def supervise(self, cls: type[Any], name: str) -> ActorRef:
+    async def supervise(self, cls: type[Any], name: str | None) -> ActorRef:
         """Start a supervisor once for the cluster; see `Node.supervise`."""
         if not (isinstance(cls, type) and issubclass(cls, Supervisor)):
             raise TypeError(
                 f"supervise takes a subclass of ringcast.Supervisor, not {cls!r}; for other actors use spawn"
             )
-        return await self.spawn(props(cls), name, PERMANENT, None, None)
+        return await self.spawn(props(cls), cls.__name__ if name is None else name, PERMANENT, None, None)
 
     async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
         """Start a supervisor's declared children in order, both kept and new ones."""
