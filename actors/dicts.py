@@ -1,0 +1,159 @@
+"""`Dict` and `Cache`: the public interface of values by key, spread over the nodes."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from typing import Any, Concatenate, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, overload
+
+from .shared import SharedAccess, checked_name
+
+K = TypeVar("K")
+V = TypeVar("V")
+R = TypeVar("R")
+P = ParamSpec("P")
+
+
+class Dict(ABC, Generic[K, V]):
+    """Values by key. Each change of one key is a transaction. Get one from `Node.dict`.
+
+    Keys are those of `Node.ref`. Values are copied in and out. Calls fail like calls to a durable actor. Functions run
+    on the event loop of the node that has the value, so they must be short. They travel like the functions of tasks.
+    """
+
+    name: str
+
+    @overload
+    async def get(self, key: K) -> V | None: ...
+    @overload
+    async def get(self, key: K, default: R) -> V | R: ...
+    @abstractmethod
+    async def get(self, key: K, default: Any = None) -> Any:
+        """Return the value of `key`, or `default`."""
+
+    @abstractmethod
+    async def set(self, key: K, value: V) -> None:
+        """Store a value. Raise `TypeError` if it has the wrong type, or `CodecError` if it would need pickle."""
+
+    @overload
+    async def pop(self, key: K) -> V | None: ...
+    @overload
+    async def pop(self, key: K, default: R) -> V | R: ...
+    @abstractmethod
+    async def pop(self, key: K, default: Any = None) -> Any:
+        """Remove `key` and return its value, or `default` if it has none."""
+
+    @abstractmethod
+    async def setdefault(self, key: K, value: V) -> V:
+        """Store `value` unless `key` has one, and return the value that it has then."""
+
+    @abstractmethod
+    async def contains(self, key: K) -> bool:
+        """Return whether `key` has a value."""
+
+    @abstractmethod
+    async def get_many(self, keys: Iterable[K]) -> dict[K, V]:
+        """Return the values of those keys that have one."""
+
+    @abstractmethod
+    async def set_many(self, values: Mapping[K, V] | Iterable[tuple[K, V]]) -> None:
+        """Store many values with few writes. If it fails, some may be stored."""
+
+    @abstractmethod
+    async def update(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run ``fn(value, *args, **kwargs)`` where the value is, alone on that key, and return its result.
+
+        `fn` changes the value in place, or returns a new value of the dict's type. If it raises, nothing changes.
+        A missing value starts as the dict's type called without arguments.
+
+        Raises:
+            KeyError: If the value is missing and cannot be created that way.
+        """
+
+    @abstractmethod
+    async def reduce(self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:
+        """Combine ``fn(value)`` of all values: within each part where it is, and then the parts' results here.
+
+        Args:
+            fn: Maps a value to a result.
+            combine: Makes one result of a list of results, such as `sum` or `max`. Only an empty dict passes it ``[]``.
+            workers: Whether each part is reduced in a worker process, for functions that take long.
+        """
+
+    @abstractmethod
+    def items(self) -> AsyncIterator[tuple[K, V]]:
+        """Iterate over keys and values, in no particular order. Each of the 64 parts is read at one moment."""
+
+    @abstractmethod
+    def filter(self, fn: Callable[[V], object]) -> AsyncIterator[tuple[K, V]]:
+        """Iterate like `items` over the values for which `fn` is true. Only these are sent."""
+
+
+class Cache(Dict[K, V]):
+    """A `Dict` in memory, whose values expire or are evicted. Get one from `Node.cache`."""
+
+    @abstractmethod
+    async def get_or(self, key: K, make: Callable[P, Awaitable[V] | V], /, *args: P.args, **kwargs: P.kwargs) -> V:
+        """Return the value of `key`. If it is missing, one caller in the cluster runs `make` while the others wait."""
+
+
+class SchemaOptions(TypedDict, total=False):
+    """The keywords of `Node.dict`."""
+
+    schema: int
+    migrate: Callable[[Any, int], Any] | None
+
+
+class CacheOptions(SchemaOptions, total=False):
+    """The keywords of `Node.cache`."""
+
+    ttl: float | None
+    max_bytes: int
+
+
+class DictAccess(SharedAccess):
+    """Provides `dict` and `cache` to nodes and contexts."""
+
+    __slots__ = ()
+
+    @overload
+    def dict(self, name: str, of: type[V], **options: Unpack[SchemaOptions]) -> Dict[Any, V]: ...
+    @overload
+    def dict(self, name: str, of: object = ..., **options: Unpack[SchemaOptions]) -> Dict[Any, Any]: ...
+    def dict(self, name: str, of: object = object, **options: Unpack[SchemaOptions]) -> Dict[Any, Any]:
+        """Return the dict of this name, which is kept in the store. A dict begins with its first use.
+
+        Example::
+
+            carts = node.dict("carts", Cart)
+            await carts.set("ann", Cart(["tea"]))
+            print(await carts.get("ann"))
+
+        Args:
+            name: The cluster-wide name.
+            of: The type of the values. A record is stored by its fields, like the state of a durable actor.
+            options: `schema` (default 1) is stored with each value. ``migrate(old, schema)`` converts a value of a
+                lower schema when it is read, like `DurableActor.migrate`.
+        """
+        return cast("Dict[Any, Any]", self._open("dict", checked_name("dict", name), of, **options))
+
+    @overload
+    def cache(self, name: str, of: type[V], **options: Unpack[CacheOptions]) -> Cache[Any, V]: ...
+    @overload
+    def cache(self, name: str, of: object = ..., **options: Unpack[CacheOptions]) -> Cache[Any, Any]: ...
+    def cache(self, name: str, of: object = object, **options: Unpack[CacheOptions]) -> Cache[Any, Any]:
+        """Return the cache of this name, which is kept in the nodes' memory.
+
+        Example::
+
+            thumbs = node.cache("thumbs", bytes, ttl=600)
+            image = await thumbs.get_or(path, make_thumbnail, path)
+
+        Args:
+            name: The cluster-wide name.
+            of: The type of the values.
+            options: `ttl` is the seconds for which a value lives after it was written; by default without limit.
+                `max_bytes` (default 256 MiB) bounds the encoded keys and values in the whole cluster. For `schema` and
+                `migrate`, see `Node.dict`.
+        """
+        return cast("Cache[Any, Any]", self._open("cache", checked_name("cache", name), of, **options))

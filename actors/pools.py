@@ -1,0 +1,60 @@
+"""Pools: one ref to many equal actors."""
+
+from __future__ import annotations
+
+from typing import TypeVar, cast
+
+from ringcast.values import dataclass
+
+from .placement import LeastLoaded, Placement
+from .props import Props
+from .shared import SharedAccess
+
+A = TypeVar("A")
+
+
+@dataclass(frozen=True, slots=True)
+class LeastBusy:
+    """Route each call to the actor with the fewest unanswered calls of this node. While all are busy, calls wait."""
+
+
+@dataclass(frozen=True, slots=True)
+class RoundRobin:
+    """Route calls to the actors in turn, however busy they are."""
+
+
+class PoolAccess(SharedAccess):
+    """Provides `pool` to nodes."""
+
+    __slots__ = ()
+
+    async def pool(
+        self,
+        props: Props[A],
+        *,
+        size: int | tuple[int, int] = 4,
+        name: str | None = None,
+        on: Placement = LeastLoaded(),  # noqa: B008 (immutable)
+        route: LeastBusy | RoundRobin = LeastBusy(),  # noqa: B008
+    ) -> A:
+        """Start equal actors under one supervisor, and return a ref that sends each message to one of them.
+
+        Example::
+
+            thumbs = await node.pool(props(Thumbnailer), size=(2, 20))
+            await thumbs.make(path)
+            await node.stop(thumbs)
+
+        Args:
+            props: The actors' class and constructor arguments.
+            size: The number of actors, or the least and the most. One is added when calls have waited for a second,
+                and one that was idle for a minute is stopped.
+            name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead.
+            on: Where to run each actor.
+            route: How a calling node chooses the actor.
+
+        Raises:
+            ValueError: If `size` or `name` is invalid.
+            Unreachable: If no member can run the actors.
+        """
+        return cast(A, await self._open("pool", props, size, name, on, route))

@@ -1,0 +1,110 @@
+"""The parts of caches. Those of one cache on one node share an `Lru`, so a value may be larger than a part's share."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from .dict_parts import PARTS, Part
+from .lru import Lru
+from .shared import Service, Shared, cell_of, shared_of
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from ...actors.context import Timer
+    from ...discovery.member import View
+
+SWEEP = 60.0
+"""Minimum seconds between a part's searches for expired values."""
+
+
+class _Memory:
+    """What one node has of one cache."""
+
+    def __init__(self) -> None:
+        self.keys: defaultdict[int, dict[str, None]] = defaultdict(dict)
+        """The keys of each part."""
+        self.lru = Lru[tuple[int, str]](lambda key: self.keys[key[0]].pop(key[1]))
+        self.share: float | None = None
+        """The fraction of the parts that this node owns, if it is known for the current view."""
+
+
+class Caches(Service):
+    """A node's cached values."""
+
+    name = "caches"
+
+    def __init__(self, shared: Shared) -> None:
+        """Start empty."""
+        super().__init__(shared)
+        self.memories: defaultdict[str, _Memory] = defaultdict(_Memory)
+        self.making: dict[tuple[str, str], asyncio.Future[bytes]] = {}
+        """The calls of `Cache.get_or` that others on this node wait for, by cache and key."""
+
+    def view_changed(self, view: View) -> None:
+        """Have the budgets recomputed."""
+        for memory in self.memories.values():
+            memory.share = None
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return ``name``, ``values`` and ``bytes`` of what this node holds of each cache."""
+        return [
+            {"name": name, "values": sum(map(len, memory.keys.values())), "bytes": memory.lru.size}
+            for name, memory in self.memories.items()
+        ]
+
+
+class CachePart(Part, name="ringcast:Cache", idle_after=None):
+    """A part of a cache."""
+
+    def __init__(self) -> None:
+        """Start empty: another node may have owned the part since it was last here."""
+        self._name, self._number = self.context.key
+        self._memory = shared_of(self).service(Caches).memories[self._name]
+        self._keys = self._memory.keys[self._number]
+        self._sweeper: Timer | None = None
+        self._clear()
+
+    async def on_stop(self, reason: str) -> None:
+        """Free the memory."""
+        self._clear()
+
+    def _clear(self) -> None:
+        for key in list(self._keys):
+            self._memory.lru.discard((self._number, key))
+
+    async def sweep(self) -> None:
+        """Free expired values."""
+        if not await self._values() and self._sweeper is not None:
+            self._sweeper.cancel()
+            self._sweeper = None
+
+    async def _read(self, keys: list[str]) -> dict[str, bytes]:
+        lru, now = self._memory.lru, monotonic()
+        return {key: value for key in keys if (value := lru.get((self._number, key), now)) is not None}
+
+    async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
+        lru = self._memory.lru
+        for key, value in changes.items():
+            if value is None:
+                lru.discard((self._number, key))
+                continue
+            ttl, max_bytes = limits
+            if lru.set((self._number, key), value, max_bytes * self._share(), monotonic() + (ttl or math.inf)):
+                self._keys[key] = None
+            if ttl and self._sweeper is None:
+                self._sweeper = self.context.every(max(ttl, SWEEP), self.sweep)
+
+    def _share(self) -> float:
+        if self._memory.share is None:
+            cell = cell_of(self)
+            owners = [cell.host.kinds.owner_or_none(cell.kind, (self._name, part)) for part in range(PARTS)]
+            self._memory.share = owners.count(cell.host.node_id) / PARTS
+        return self._memory.share
+
+    async def _values(self) -> list[bytes]:
+        lru, now = self._memory.lru, monotonic()
+        return [value for key in list(self._keys) if (value := lru.peek((self._number, key), now)) is not None]

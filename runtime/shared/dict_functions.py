@@ -1,0 +1,116 @@
+"""How the functions of `update`, `reduce` and `filter` reach a dict's part, together with the values' type.
+
+They travel as one pickle where both nodes allow that. Otherwise only names travel, and the part accepts only functions
+that its own process has declared with `task`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Sequence
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, NotAllowed
+
+from ...actors.naming import find_class, wire_name
+from ..tasks.options import check_function, declared, is_async, name_of, unwrapped
+from .value_format import ValueFormat
+
+if TYPE_CHECKING:
+    from .shared import Shared
+
+Function = Callable[..., Any]
+
+_HARMLESS: dict[str, Function] = {name_of(fn): fn for fn in (sum, min, max, any, all, len, bool)}
+_SCALARS = (int, float, str, bytes, tuple, frozenset)
+
+
+class CodeMissing(CodecError):
+    """A part could not load the functions, and has run nothing."""
+
+
+def pack_functions(
+    shared: Shared, form: ValueFormat, functions: Sequence[Function], *, with_modules: bool
+) -> list[Any]:
+    """Encode functions as plain values. `with_modules` sends them by value even if they have an importable name."""
+    for fn in functions:
+        check_function(fn)
+        if is_async(fn):
+            raise TypeError(f"{form.what} takes plain functions, and {name_of(fn)} is `async def`")
+    sent = [form.migration, *functions]
+    codec, pickled = shared.host.codec, None
+    if codec.allows_pickle:
+        from ..tasks.functions import by_value, own_modules  # late: it loads cloudpickle
+
+        packages = {name_of(one).partition(":")[0].partition(".")[0] for one in (form.of, *sent) if with_modules}
+        with by_value([module for package in packages for module in own_modules(package)]):
+            pickled = codec.pack(SimpleNamespace(of=form.of, functions=sent))
+    names = [None if fn is None else name_of(fn) if unwrapped(fn)[0] is fn else "a partial" for fn in sent]
+    of = getattr(form.of, "__origin__", form.of)
+    return [form.what, form.schema, pickled, wire_name(of) if isinstance(of, type) else "builtins:object", names]
+
+
+def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list[Function]]:
+    """Decode the result of `pack_functions`, or raise `CodeMissing` or `NotAllowed`."""
+    what, schema, pickled, type_name, names = packed
+    host = shared.host
+    functions: list[Any]
+    if pickled is not None and host.codec.allows_pickle:
+        try:
+            loaded = host.codec.unpack(pickled)
+        except CodecError as error:
+            raise CodeMissing(f"{what}: node {host.node_id} cannot load {names[1]}: {error}") from None
+        of, functions = loaded.of, loaded.functions
+    else:
+        of, functions = find_class(type_name), [name and (declared(name) or _HARMLESS.get(name)) for name in names]
+        for name, found in zip([type_name, *names], [of, *functions], strict=True):
+            if name is not None and found is None:
+                raise NotAllowed(
+                    f"{what}: node {host.node_id} cannot use {name}. Without pickle it runs only functions declared "
+                    f"with @task, on types from modules that it has imported"
+                )
+    return ValueFormat(shared, what, of, schema, functions[0]), functions[1:]
+
+
+def updated(form: ValueFormat, key: Any, stored: bytes | None, fn: Function) -> tuple[bytes, Any]:
+    """Run `fn` on a stored or a new value. Return what to store, and its result; see `Dict.update`."""
+    value = _new_value(form, key) if stored is None else form.unpack(stored)[1]
+    before = form.pack(value, key)
+    result = fn(value)
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"{form.what}: the function of update must not return a coroutine")
+    after = form.pack(value, key)
+    if result is value or not _replaces(form, value, result):
+        return after, result
+    returned = form.pack(result, key)
+    if after not in (before, returned):
+        raise TypeError(
+            f"{form.what}: the function changed the value of {key!r:.100} in place, and also returned another of the "
+            f"dict's type, so neither was stored. Do one of the two, or wrap the result in a tuple"
+        )
+    return returned, result
+
+
+def _replaces(form: ValueFormat, value: object, result: object) -> bool:
+    """Return whether the result of an update is the new value."""
+    if result is None or (isinstance(result, bool) and not isinstance(value, bool)):
+        return False
+    if object in form.classes:
+        return type(value) in _SCALARS or type(result) is type(value)
+    return isinstance(result, form.classes)
+
+
+def _new_value(form: ValueFormat, key: Any) -> Any:
+    try:
+        if object not in form.classes:
+            return form.of()
+    except (TypeError, ValueError):  # it has required fields
+        pass
+    raise KeyError(key)
+
+
+def reduced(fn: Function, combine: Function, values: list[Any]) -> Any:
+    """Reduce the values of one part."""
+    return combine([fn(value) for value in values])

@@ -1,0 +1,149 @@
+"""The built-in actors that hold the parts of dicts. Their key is the dict's name and the part's number.
+
+Values stay encoded here unless a function needs them, so a node needs none of the application's code to hold them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from functools import cached_property
+from typing import Any
+
+from ...actors.actor import Actor
+from ...actors.durable import DurableActor
+from ...actors.messages import handler
+from ...actors.verbs import using
+from ..tasks.api import Tasks
+from .dict_functions import load_functions, reduced, updated
+from .items import PAGE, StoredItems
+from .lru import Lru
+from .shared import shared_of
+
+PARTS = 64
+"""The parts of a dict. Stored data depends on it."""
+
+RECENT_BYTES = 256 << 10
+"""Bytes of recently used values that a part of a dict keeps in memory."""
+
+
+class Part(Actor, ABC, name="ringcast:Part"):
+    """The messages of a part. Keys are given as their `key_text`. `limits` are a cache's ``(ttl, max_bytes)``."""
+
+    @abstractmethod
+    async def _read(self, keys: list[str]) -> dict[str, bytes]: ...
+
+    @abstractmethod
+    async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None: ...
+
+    @abstractmethod
+    async def _values(self) -> list[bytes]: ...
+
+    @handler(read_only=True)
+    async def get(self, key: str) -> bytes | None:
+        """Return a value."""
+        return (await self._read([key])).get(key)
+
+    @handler(read_only=True)
+    async def contains(self, key: str) -> bool:
+        """Return whether there is a value."""
+        return bool(await self._read([key]))
+
+    @handler(read_only=True)
+    async def get_many(self, keys: list[str]) -> dict[str, bytes]:
+        """Return the values that exist."""
+        return await self._read(keys)
+
+    async def set(self, key: str, value: bytes, limits: Any) -> None:
+        """Store a value."""
+        await self._write({key: value}, limits)
+
+    async def set_many(self, values: dict[str, Any], limits: Any) -> None:
+        """Store values with one write."""
+        await self._write(values, limits)
+
+    async def pop(self, key: str) -> bytes | None:
+        """Remove and return a value."""
+        if (found := await self.get(key)) is not None:
+            await self._write({key: None}, None)
+        return found
+
+    async def setdefault(self, key: str, value: bytes, limits: Any) -> bytes | None:
+        """Return the existing value, or else store `value` and return None."""
+        if (found := await self.get(key)) is None:
+            await self._write({key: value}, limits)
+        return found
+
+    async def update(self, code: list[Any], text: str, key: Any, args: Any, kwargs: Any, limits: Any) -> Any:
+        """See `Dict.update`."""
+        form, [fn] = load_functions(shared_of(self), code)
+        stored = await self.get(text)
+        changed, result = updated(form, key, stored, lambda value: fn(value, *args, **kwargs))
+        if changed != stored:
+            await self._write({text: changed}, limits)
+        return result
+
+    @handler(read_only=True)
+    async def values(self) -> list[bytes]:
+        """Return all values, as of one moment."""
+        return await self._values()
+
+    @handler(read_only=True)
+    async def filter(self, code: list[Any]) -> list[bytes]:
+        """Return the values that a function accepts."""
+        form, [fn] = load_functions(shared_of(self), code)
+        return [value async for value in _paced(await self._values()) if fn(form.unpack(value)[1])]
+
+    @handler(read_only=True)
+    async def reduce(self, code: list[Any]) -> list[Any]:
+        """Return a list with this part's result, which is empty if the part is."""
+        form, [fn, combine] = load_functions(shared_of(self), code)
+        results = [fn(form.unpack(value)[1]) async for value in _paced(await self._values())]
+        return [combine(results)] if results else []
+
+    @handler(read_only=True)
+    async def reduce_in_worker(self, code: list[Any]) -> AsyncIterator[Any]:
+        """Yield what `reduce` returns. As a stream it holds no turn, so writes go on while the worker computes."""
+        shared = shared_of(self)
+        form, [fn, combine] = load_functions(shared, code)
+        stored = await using(self.context.me, detached=True).values()
+        if values := [form.unpack(value)[1] async for value in _paced(stored)]:
+            yield await Tasks(shared.tasks.dispatcher, {}).submit(reduced, fn, combine, values)
+
+
+async def _paced(values: list[bytes]) -> AsyncIterator[bytes]:
+    """Yield the values, and let other actors run in between."""
+    for count, value in enumerate(values, 1):
+        yield value
+        if not count % PAGE:
+            await asyncio.sleep(0)
+
+
+class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
+    """A part of a dict. Each value is an item of its row."""
+
+    def __init__(self) -> None:
+        """Start with nothing in memory."""
+        self._recent = Lru[str]()
+
+    @cached_property
+    def _items(self) -> StoredItems:
+        return StoredItems(self)
+
+    async def _read(self, keys: list[str]) -> dict[str, bytes]:
+        found = {key: value for key in keys if (value := self._recent.get(key)) is not None}
+        if len(found) < len(keys):
+            for key, value in (await self._items.find([key for key in keys if key not in found])).items():
+                found[key] = value
+                self._recent.set(key, value, RECENT_BYTES)
+        return found
+
+    async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
+        for key, value in changes.items():
+            self._recent.discard(key)
+            self._items.set(key, value)
+        await self._items.commit()
+
+    async def _values(self) -> list[bytes]:
+        return [value async for page in self._items.pages("") for _, value in page]

@@ -1,0 +1,222 @@
+"""The implementations of `Dict` and `Cache`, which send each key to its part."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import inspect
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+
+from ...actors.dicts import Cache, Dict
+from ...actors.keys import plain_key
+from ...actors.messages import TIMEOUT_MAX
+from ...actors.verbs import using
+from .cache_parts import CachePart, Caches
+from .dict_functions import CodeMissing, Function, pack_functions
+from .dict_parts import PARTS, DictPart, Part
+from .value_format import Handle, checked_count, checked_seconds, key_text
+
+if TYPE_CHECKING:
+    from .shared import Shared
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+CHUNK, CHUNK_BYTES = 1000, 1 << 20
+"""The values and bytes at which `set_many` starts another write."""
+
+PARTS_AT_ONCE = 16
+"""Parts that a bulk operation works on at a time. This bounds its memory, and the time that each call waits."""
+
+
+class DictHandle(Handle, Dict[Any, Any]):
+    """A dict as one node uses it."""
+
+    _kind: ClassVar[str] = "dict"
+    _part_class: ClassVar[type[Part]] = DictPart
+
+    def __init__(self, shared: Shared, name: str, of: Any, **schema: Any) -> None:
+        """See `Node.dict`."""
+        super().__init__(shared, self._kind, name, of, **schema)
+        self._parts: dict[int, Part] = {}
+        self._limits: tuple[float | None, int] | None = None
+        self._with_modules = False
+
+    def _part(self, number: int) -> Part:
+        part = self._parts.get(number)
+        if part is None:
+            self._shared.require_member(self._what)
+            part = self._parts[number] = self._shared.ref(self._part_class, (self.name, number))
+        return part
+
+    def _locate(self, key: object) -> tuple[Part, str]:
+        text = key_text(key)
+        return self._part(zlib.crc32(text.encode()) % PARTS), text
+
+    def _pack(self, key: object, value: object) -> bytes:
+        return self._format.pack(value, plain_key(key))
+
+    def _value(self, packed: bytes | None, default: Any = None) -> Any:
+        return default if packed is None else self._format.unpack(packed)[1]
+
+    async def get(self, key: Any, default: Any = None) -> Any:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return self._value(await part.get(text), default)
+
+    async def set(self, key: Any, value: Any) -> None:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        await part.set(text, self._pack(key, value), self._limits)
+
+    async def pop(self, key: Any, default: Any = None) -> Any:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return self._value(await part.pop(text), default)
+
+    async def setdefault(self, key: Any, value: Any) -> Any:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return self._value(await part.setdefault(text, self._pack(key, value), self._limits), value)
+
+    async def contains(self, key: Any) -> bool:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return await part.contains(text)
+
+    async def get_many(self, keys: Iterable[Any]) -> dict[Any, Any]:
+        """See `Dict`."""
+        if isinstance(keys, str | bytes):
+            raise TypeError(f"get_many takes a collection of keys, such as [{keys!r:.100}]")
+        wanted: dict[str, Any] = {}
+        by_part: dict[Part, list[str]] = {}
+        for key in keys:
+            part, text = self._locate(key)
+            wanted[text] = key
+            by_part.setdefault(part, []).append(text)
+        answers = await _each(lambda part: part.get_many(by_part[part]), list(by_part))
+        found = {text: value for answer in answers for text, value in answer.items()}
+        return {key: self._value(found[text]) for text, key in wanted.items() if text in found}
+
+    async def set_many(self, values: Mapping[Any, Any] | Iterable[tuple[Any, Any]]) -> None:
+        """See `Dict`."""
+        chunks: dict[Part, list[dict[str, bytes]]] = {}
+        sizes: dict[Part, int] = {}
+        for key, value in dict[Any, Any](values).items():
+            part, text = self._locate(key)
+            if sizes.get(part, CHUNK_BYTES) >= CHUNK_BYTES or len(chunks[part][-1]) >= CHUNK:
+                chunks.setdefault(part, []).append({})
+                sizes[part] = 0
+            packed = chunks[part][-1][text] = self._pack(key, value)
+            sizes[part] += len(packed)
+
+        async def write(part: Part) -> None:
+            for chunk in chunks[part]:
+                await part.set_many(chunk, self._limits)
+
+        await _each(write, list(chunks))
+
+    async def _with_code(self, call: Callable[[list[Any]], Awaitable[R]], *functions: Function) -> R:
+        """Make a call with encoded functions, and again with their modules if a part cannot import them."""
+        if not self._with_modules:
+            try:
+                return await call(pack_functions(self._shared, self._format, functions, with_modules=False))
+            except CodeMissing:
+                self._with_modules = True
+        return await call(pack_functions(self._shared, self._format, functions, with_modules=True))
+
+    async def update(self, key: Any, fn: Function, /, *args: Any, **kwargs: Any) -> Any:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return await self._with_code(
+            lambda code: part.update(code, text, plain_key(key), args, kwargs, self._limits), fn
+        )
+
+    async def reduce(self, fn: Function, combine: Function, *, workers: bool = False) -> Any:
+        """See `Dict`."""
+
+        async def of_part(code: list[Any], part: Part) -> list[Any]:
+            if workers:
+                return [result async for result in using(part, timeout=TIMEOUT_MAX).reduce_in_worker(code)]
+            return await part.reduce(code)
+
+        parts = list(map(self._part, range(PARTS)))
+        answers = await self._with_code(lambda code: _each(lambda part: of_part(code, part), parts), fn, combine)
+        return combine([result for answer in answers for result in answer])
+
+    async def items(self) -> AsyncIterator[tuple[Any, Any]]:
+        """See `Dict`."""
+        for number in range(PARTS):
+            for packed in await self._part(number).values():
+                yield self._format.unpack(packed)
+
+    async def filter(self, fn: Function) -> AsyncIterator[tuple[Any, Any]]:
+        """See `Dict`."""
+        for number in range(PARTS):
+            for packed in await self._with_code(self._part(number).filter, fn):
+                yield self._format.unpack(packed)
+
+
+async def _each(call: Callable[[T], Awaitable[R]], parts: Sequence[T]) -> list[R]:
+    """Return the result for each part. The first error cancels the other calls."""
+    places = asyncio.Semaphore(PARTS_AT_ONCE)
+
+    async def one(part: T) -> R:
+        async with places:
+            return await call(part)
+
+    tasks = [asyncio.create_task(one(part)) for part in parts]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+class CacheHandle(DictHandle, Cache[Any, Any]):
+    """A cache as one node uses it."""
+
+    _kind = "cache"
+    _part_class = CachePart
+
+    def __init__(
+        self, shared: Shared, name: str, of: Any, *, ttl: float | None = None, max_bytes: int = 256 << 20, **schema: Any
+    ) -> None:
+        """See `Node.cache`."""
+        super().__init__(shared, name, of, **schema)
+        if ttl is not None and not checked_seconds("ttl", ttl):
+            raise ValueError("ttl=0: it takes seconds greater than 0, or None")
+        self._limits = ttl, checked_count("max_bytes", max_bytes)
+
+    async def get_or(self, key: Any, make: Function, /, *args: Any, **kwargs: Any) -> Any:
+        """See `Cache`. Callers on one node share the outcome of the first. If that is cancelled, the next goes on."""
+        part, text = self._locate(key)
+        if (packed := await part.get(text)) is not None:
+            return self._value(packed)
+        making, name = self._shared.service(Caches).making, (self.name, text)
+        while (first := making.get(name)) is not None:
+            await asyncio.wait([first])
+            if not first.cancelled():
+                return self._value(first.result())
+        outcome = making[name] = self._shared.host.loop.create_future()
+        try:
+            outcome.set_result(await self._make(key, lambda: make(*args, **kwargs)))
+        except Exception as error:
+            outcome.set_exception(error)
+        finally:
+            del making[name]
+            outcome.cancel()
+        return self._value(outcome.result())
+
+    async def _make(self, key: Any, make: Callable[[], Any]) -> bytes:
+        """Make and store a value under a cluster-wide lock, unless another node has meanwhile."""
+        part, text = self._locate(key)
+        digest = hashlib.blake2b(ascii((self.name, text)).encode(), digest_size=16).hexdigest()
+        async with self._shared.open("semaphore", "lock", f"ringcast:cache:{digest}", 1, None, False):
+            if (packed := await part.get(text)) is None:
+                value = make()
+                packed = self._pack(key, await value if inspect.isawaitable(value) else value)
+                packed = await part.setdefault(text, packed, self._limits) or packed
+            return packed

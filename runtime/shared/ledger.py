@@ -1,0 +1,200 @@
+"""The protocol between the owner of a queue or a topic's log, and the nodes that put and take. It reads no clock.
+
+A node has one `Request` under way at a time, with everything that has gathered since the last one. The owner commits
+it in one write. The owner stores an `Account` for each incarnation of a node, which makes requests safe to repeat, also
+to a new owner:
+
+* Puts are numbered, so each is added once.
+* A request lists what its node holds. Anything else on the account was in a lost reply, and goes back.
+* A result counts only if the item is on the sender's account. The account ends when the view drops the incarnation,
+  so a late result changes nothing. Time alone takes nothing away.
+
+Takers ask within a *lane*: a queue's lane is the taker's number of tries, and a log's is a cursor or a position.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+import msgpack
+
+if TYPE_CHECKING:
+    from .items import Items
+
+encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
+decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
+
+Lane = Any
+
+BATCH, BATCH_BYTES = 512, 1 << 20
+"""The number of values, and of their bytes, at which a request or a reply is full."""
+
+_ACCOUNT = "z"
+"""The key prefix of accounts. They sort last, so that loading them reads nothing else."""
+
+
+class Request(NamedTuple):
+    """What a node sends.
+
+    Attributes:
+        number: Grows with each request of the node.
+        is_retry: Whether an earlier request is unanswered, and may still arrive.
+        puts: The number and the entry of each put, in order.
+        results: The key of each finished taking, with None if it is done, or else its error and backoff in seconds.
+        held: The keys of the takings that the node has, including those in `results`.
+        wants: Each lane with its number of waiting takers.
+    """
+
+    number: int
+    is_retry: bool
+    puts: list[tuple[int, Any]]
+    results: list[tuple[str, tuple[str, float] | None]]
+    held: list[str]
+    wants: list[tuple[Lane, int]]
+
+
+class Grant(NamedTuple):
+    """What one taker gets.
+
+    Attributes:
+        key: Names the taking. Empty if nothing is held, as for a reader without a cursor.
+        values: The encoded values; exactly one if something is held.
+        tries: The failed tries so far.
+        missed: The messages before these that expired unread.
+    """
+
+    key: str
+    values: list[bytes]
+    tries: int = 0
+    missed: int = 0
+
+
+class Response(NamedTuple):
+    """What the owner answers.
+
+    Attributes:
+        last_put: The puts up to this number are stored. Later ones found no room.
+        grants: Each grant with its lane.
+        wait: Seconds until time alone may give the node's remaining takers something.
+    """
+
+    last_put: int
+    grants: list[tuple[Lane, Grant]]
+    wait: float
+
+
+@dataclass(slots=True)
+class Account:
+    """A node's latest request and put, and the lane of each key that it holds."""
+
+    number: int = 0
+    last_put: int = 0
+    held: dict[str, Lane] = field(default_factory=dict[str, Lane])
+
+
+class Ledger(ABC):
+    """An owner's decisions, made as changes to its `Items`. After an error it must be discarded and loaded anew."""
+
+    def __init__(self, items: Items) -> None:
+        """Start unloaded."""
+        self.items, self.head = items, items.head
+        self.accounts: dict[str, Account] = {}
+        self.now: float = self.head.get("clock", 0.0)
+        """Unix time, shifted so that it never goes back, even when the new owner's clock is behind."""
+        self._shift = 0.0
+
+    @property
+    def expires(self) -> float:
+        """When the next stored thing expires."""
+        return float(self.head.get("expires", math.inf))
+
+    async def load(self) -> None:
+        """Read the accounts."""
+        async for page in self.items.pages(_ACCOUNT):
+            self.accounts |= {key[1:]: Account(*decode(value)) for key, value in page}
+
+    async def advance(self, now: float, members: Collection[str]) -> None:
+        """Follow the clock and the view: delete a page of what has expired, and take back what lost nodes held."""
+        self._shift = max(self._shift, self.now - now)
+        self.now = max(now + self._shift, self.now)
+        if self.expires <= self.now:
+            self.head["expires"] = await self._expire()
+        for sender in [sender for sender in self.accounts if sender not in members]:
+            self.items.set(_ACCOUNT + sender, None)
+            for key, lane in self.accounts.pop(sender).held.items():
+                await self._give_back(key, lane, (f"node {sender.rpartition(' ')[0]} was lost while it held this", 0.0))
+
+    async def exchange(self, sender: str, request: Request) -> Response | None:
+        """Apply a member's request. Return None if a later one has overtaken it."""
+        account = self.accounts.setdefault(sender, Account())
+        if request.number <= account.number:
+            return None
+        account.number = request.number
+        before = account.last_put, list(account.held)
+        await self._settle(account, request)
+        puts = [put for put in request.puts if put[0] > account.last_put]
+        if puts and (added := await self._add([entry for _, entry in puts])):
+            account.last_put = puts[added - 1][0]
+        grants = await self._grant(account, request.wants)
+        if request.is_retry or self.items.changes or before != (account.last_put, list(account.held)):
+            self.items.set(_ACCOUNT + sender, encode([account.number, account.last_put, account.held]))
+            self.head["clock"] = self.now
+        due = min((self.due(lane) for lane, _ in request.wants), default=math.inf)
+        return Response(account.last_put, grants, due - self.now)
+
+    async def _settle(self, account: Account, request: Request) -> None:
+        for key, failure in request.results:
+            if key in account.held:
+                lane = account.held.pop(key)
+                await (self._done(key, lane) if failure is None else self._give_back(key, lane, failure))
+        for key in sorted(account.held.keys() - request.held):
+            await self._give_back(key, account.held.pop(key), None)
+
+    async def _grant(self, account: Account, wants: list[tuple[Lane, int]]) -> list[tuple[Lane, Grant]]:
+        grants: list[tuple[Lane, Grant]] = []
+        size = 0
+        for lane, count in wants:
+            for _ in range(min(count, BATCH)):
+                if size >= BATCH_BYTES or (grant := await self._take(lane)) is None:
+                    break
+                if grant.key:
+                    account.held[grant.key] = lane
+                grants.append((lane, grant))
+                size += sum(map(len, grant.values))
+        return grants
+
+    def has_room(self, entry: Any) -> bool:
+        """Return whether a put would be accepted now."""
+        return True
+
+    @abstractmethod
+    def due(self, lane: Lane) -> float:
+        """Return the earliest time at which the lane may have something to take. It may be too early, never late."""
+
+    @abstractmethod
+    async def command(self, verb: str, argument: Any) -> Any:
+        """Carry out an operation other than putting and taking."""
+
+    @abstractmethod
+    async def _add(self, entries: list[Any]) -> int:
+        """Add entries until there is no room; return how many were accepted."""
+
+    @abstractmethod
+    async def _take(self, lane: Lane) -> Grant | None:
+        """Return what the lane's next taker gets, if anything."""
+
+    @abstractmethod
+    async def _done(self, key: str, lane: Lane) -> None:
+        """Finish a taking."""
+
+    @abstractmethod
+    async def _give_back(self, key: str, lane: Lane, failure: tuple[str, float] | None) -> None:
+        """Undo a taking. With a `failure`, the try is counted."""
+
+    @abstractmethod
+    async def _expire(self) -> float:
+        """Delete up to a page of what has expired, and return the new value of `expires`."""

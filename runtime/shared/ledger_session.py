@@ -1,0 +1,387 @@
+"""A node's side of the protocol in `ledger`: one `Session` for each queue or log that it uses."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import random
+from dataclasses import dataclass
+from time import monotonic
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    CallError,
+    NodeStopped,
+    StaleActivation,
+    StoreError,
+    Unreachable,
+)
+
+from ...actors.turn import running_turn
+from ..activation.ownership import check_not_fenced
+from ..flow.wakeup import Signal
+from .ledger import BATCH, BATCH_BYTES, Grant, Lane, Request, Response, decode, encode
+from .shared import Service, Shared
+
+if TYPE_CHECKING:
+    from ...actors.supervision import Backoff
+    from ...discovery.member import View
+
+POLL = 5.0
+"""Seconds after which a waiting node asks again, in case a wake-up was lost. An unused session ends after as long."""
+
+RETRY, RETRY_MAX = 0.05, 1.0
+"""The first and the longest pause after a failed request, in seconds."""
+
+
+@dataclass(slots=True)
+class _Put:
+    entry: list[Any]
+    stored: asyncio.Future[None]
+    since: float
+    doubts: int = 0
+    """The unanswered requests that may have added it."""
+
+
+@dataclass(slots=True, eq=False)
+class Taking:
+    """A grant that this node has received. It must be ended with `finish` or `release`."""
+
+    session: Session
+    grant: Grant
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the item is still on this node's account."""
+        return self.session.held.get(self.grant.key) is self
+
+    def finish(self, failure: tuple[str, float] | None = None) -> asyncio.Future[None]:
+        """Report the result. The future resolves when it is stored, or the owner has been unreachable for too long."""
+        session = self.session
+        stored = session.host.loop.create_future()
+        if self.is_held:
+            session.results[self.grant.key] = failure, stored
+            session.wake()
+        else:
+            stored.set_result(None)
+        return stored
+
+    def fail(self, error: BaseException, backoff: Backoff) -> asyncio.Future[None]:
+        """Report a failed try; see `finish`."""
+        text = f"{type(error).__name__}: {error}"[:2000].encode(errors="replace").decode()
+        return self.finish((text, backoff.delay(self.grant.tries + 1, self.session.service.random)))
+
+    def release(self) -> None:
+        """Give the item back without counting a try."""
+        if self.is_held:
+            del self.session.held[self.grant.key]
+            self.session.wake()
+
+
+class Session:
+    """Gathers a node's puts, takers and results for one owner, and repeats requests until they are answered."""
+
+    def __init__(self, service: Sessions, owner: Any, what: str) -> None:
+        """Start the task that sends. `owner` is the ref of a `LedgerOwner`, and `what` names it in errors."""
+        self.service, self.host = service, service.host
+        self.held: dict[str, Taking] = {}
+        self.results: dict[str, tuple[tuple[str, float] | None, asyncio.Future[None]]] = {}
+        self.is_flushed = True
+        """Whether the owner knows all that there is to tell."""
+        self.failures = 0
+        """The requests that have failed in a row."""
+        self._owner, self._what = owner, what
+        self._puts: dict[int, _Put] = {}
+        self._takers: dict[Lane, dict[asyncio.Future[Taking], None]] = {}
+        self._incarnation = service.shared.system.peers.incarnation
+        self._batch = BATCH
+        self._has_news = False
+        self._answered = monotonic()
+        self._signal = Signal()
+        self.host.background(self._run())
+
+    def wake(self) -> None:
+        """Have a request sent soon."""
+        if not self._has_news:
+            self._has_news, self.is_flushed = True, False
+            self._signal()
+
+    async def put(self, entry: list[Any]) -> None:
+        """Add an entry, whose first element is the encoded value, and wait until it is stored."""
+        number = next(self.service.numbers)
+        put = self._puts[number] = _Put(entry, self.host.loop.create_future(), monotonic())
+        self.wake()
+        try:
+            await put.stored
+        finally:
+            if self._puts.pop(number, None) is not None and self._puts:
+                self.wake()  # it may have been the one that the others waited behind
+
+    def want(self, lane: Lane) -> asyncio.Future[Taking]:
+        """Ask for one grant. A caller that stops waiting must call `withdraw`."""
+        taker: asyncio.Future[Taking] = self.host.loop.create_future()
+        self._takers.setdefault(lane, {})[taker] = None
+        self.wake()
+        return taker
+
+    async def command(self, verb: str, argument: Any) -> Any:
+        """Run `Ledger.command`, and again if the owner is lost meanwhile."""
+        end = monotonic() + self.service.shared.router.ask_timeout
+        if not self.is_flushed:
+            await self.service.changed.wait(monotonic() + RETRY)  # so that counts include what was just given back
+        while True:
+            try:
+                return await self._owner.command(verb, argument)
+            except (Unreachable, StaleActivation):
+                if monotonic() > end or self.host.is_leaving:
+                    raise
+            await self.host.wait_for_view(RETRY)
+
+    def follow_incarnation(self) -> None:
+        """Forget the takings of an incarnation that was declared lost. Its account is closed."""
+        incarnation = self.service.shared.system.peers.incarnation
+        if incarnation != self._incarnation:
+            self._incarnation = incarnation
+            self._forget_takings()
+            error = Unreachable(f"node {self.host.node_id} was declared lost", certainty=MAYBE_EXECUTED)
+            self._fail_puts(error, [number for number, put in self._puts.items() if put.doubts])
+
+    def abort(self, error: Exception) -> None:
+        """Raise `error` in all who wait to put or take."""
+        self._fail_puts(error, list(self._puts))
+        takers, self._takers = self._takers, {}
+        for taker in itertools.chain(*takers.values()):
+            if not taker.done():
+                taker.set_exception(error)
+
+    def stop(self, why: str) -> None:
+        """End all waiting, because the node has stopped."""
+        self.abort(NodeStopped(why, certainty=NOT_SENT, node=self.host.node_id))
+        self._forget_takings()
+
+    def _forget_takings(self) -> None:
+        self._stop_waiting_for_results()
+        self.results.clear()
+        self.held.clear()
+
+    def _stop_waiting_for_results(self) -> None:
+        for _, stored in self.results.values():
+            _resolve(stored)
+
+    def _fail_puts(self, error: Exception, numbers: list[int]) -> None:
+        for put in map(self._puts.pop, numbers):
+            told = error
+            if isinstance(error, CallError | StoreError):
+                certainty = MAYBE_EXECUTED if put.doubts else NOT_SENT
+                told = type(error)(f"{self._what}: {error.args[0]}", certainty=certainty, node=error.node)
+            if not put.stored.done():
+                put.stored.set_exception(told)
+
+    async def _run(self) -> None:
+        wait = POLL
+        while True:
+            if not self._has_news:
+                self.is_flushed = True
+                self.service.changed()
+                await self._signal.wait(monotonic() + min(wait, POLL))
+                self._answered = monotonic()
+            wait = POLL
+            if self._has_news or self._puts or self._takers:
+                wait = await self._exchange()
+                await asyncio.sleep(0)  # lets the callers that were answered join the next request
+            elif not self.held:
+                del self.service.sessions[self._owner._type_name, self._owner._key]
+                return
+
+    def _request(self) -> tuple[Request, list[_Put]]:
+        puts: dict[int, _Put] = {}
+        size = 0
+        for number, put in itertools.islice(self._puts.items(), self._batch):
+            puts[number] = put
+            put.doubts += 1
+            if (size := size + len(put.entry[0])) >= BATCH_BYTES:
+                break
+        self._takers = {
+            lane: waiting
+            for lane, takers in self._takers.items()
+            if (waiting := {taker: None for taker in takers if not taker.done()})
+        }
+        request = Request(
+            next(self.service.numbers),
+            self.failures > 0,
+            [(number, put.entry) for number, put in puts.items()],
+            [(key, failure) for key, (failure, _) in self.results.items()],
+            list(self.held),
+            [(lane, len(takers)) for lane, takers in self._takers.items()],
+        )
+        return request, list(puts.values())
+
+    async def _exchange(self) -> float:
+        """Send one request, and return the seconds after which the next is due."""
+        self.follow_incarnation()
+        self._has_news = False
+        host, incarnation = self.host, self._incarnation
+        request, puts = self._request()
+        try:
+            reply = await self._owner.exchange(host.node_id, incarnation, host.view_number, encode(request))
+            if reply is None:
+                raise Unreachable("its owner has another view of the cluster", certainty=NOT_SENT)
+        except (CallError, StoreError) as error:
+            if error.certainty is NOT_SENT:
+                for put in puts:
+                    put.doubts -= 1
+            await self._back_off(error)
+            return 0.0
+        except Exception as error:  # repeating would not help, as when no store is configured
+            self.abort(error)
+            self._stop_waiting_for_results()
+            return POLL
+        self.failures, self._answered = 0, monotonic()
+        response = Response(*decode(reply))
+        self._puts_answered(request, response.last_put)
+        if incarnation == self._incarnation:
+            self._takings_answered(request, response)
+        return response.wait
+
+    def _puts_answered(self, request: Request, last_put: int) -> None:
+        refused = 0
+        for number, _ in request.puts:
+            if (put := self._puts.get(number)) is None:
+                continue
+            if number <= last_put:
+                _resolve(self._puts.pop(number).stored)
+            else:
+                put.doubts, refused = 0, refused + 1
+        # A full queue is not sent the whole backlog for each free place.
+        self._batch = len(request.puts) - refused + 1 if refused else min(self._batch * 2, BATCH)
+        if self._puts and not refused:
+            self.wake()
+
+    def _takings_answered(self, request: Request, response: Response) -> None:
+        for key, _ in request.results:
+            if self.held.pop(key, None) is not None:
+                _resolve(self.results.pop(key)[1])
+        for lane, parts in response.grants:
+            taking = Taking(self, Grant(*parts))
+            if taking.grant.key:
+                self.held[taking.grant.key] = taking
+            takers = self._takers.get(lane, {})
+            if (taker := next((taker for taker in takers if not taker.done()), None)) is None:
+                taking.release()
+                continue
+            taker.set_result(taking)
+            del takers[taker]
+            if not takers:
+                del self._takers[lane]
+
+    async def _back_off(self, error: CallError | StoreError) -> None:
+        """Fail the puts that should not wait any longer, and pause."""
+        self.failures += 1
+        is_refusal = isinstance(error, StoreError) and not isinstance(error, StaleActivation)
+        is_refusal = is_refusal and error.certainty is NOT_SENT and self.failures >= 3
+        if self.failures % 60 == 5:
+            self.host.log.warning("a queue or kept topic is unavailable", what=self._what, error=str(error))
+        is_last = self.host.is_leaving and all(member.leaving for member in self.service.shared.members)
+        limit = math.inf if is_last else monotonic() - self.service.shared.router.ask_timeout
+        is_overdue = self._answered <= limit
+        late = [
+            n for n, put in self._puts.items() if (is_overdue and put.since <= limit) or (is_refusal and not put.doubts)
+        ]
+        self._fail_puts(error, late)
+        if is_overdue:
+            self._stop_waiting_for_results()
+        self.wake()
+        self.service.changed()
+        await self.host.wait_for_view(min(RETRY * 2 ** min(self.failures - 1, 10), RETRY_MAX))
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def withdraw(taker: asyncio.Future[Taking]) -> None:
+    """Stop waiting for a grant, and give it back if it has just arrived."""
+    if not taker.cancel() and not taker.cancelled() and taker.exception() is None:
+        taker.result().release()
+
+
+class Sessions(Service):
+    """A node's sessions."""
+
+    name = "queues"
+
+    def __init__(self, shared: Shared) -> None:
+        """Start with none."""
+        super().__init__(shared)
+        self.sessions: dict[tuple[str, Any], Session] = {}
+        self.numbers = itertools.count(1)
+        """Numbers requests and puts. It outlives sessions, as accounts do."""
+        self.random = random.Random()
+        self.serving: dict[asyncio.Task[None], bool] = {}
+        """The tasks of `Queue.serve`, and whether each is handling an item."""
+        self.changed = Signal()
+        self.verbs = {"wake": self._wake}
+
+    async def _wake(self, owner: str, key: Any) -> None:
+        if (session := self.sessions.get((owner, key))) is not None:
+            session.wake()
+
+    def view_changed(self, view: View) -> None:
+        """Ask again: the owner may be new, or a lost node's items may be free."""
+        for session in self.sessions.values():
+            session.follow_incarnation()
+            session.wake()
+
+    async def drain(self) -> None:
+        """Let `Queue.serve` finish its items, and store the results while the owners on this node still run."""
+        for task, is_handling in self.serving.items():
+            if not is_handling:
+                task.cancel()
+        try:
+            if self.serving:
+                await asyncio.wait(list(self.serving))
+        finally:
+            for task in self.serving:
+                task.cancel()
+        await self._flush()
+
+    async def leave(self) -> None:
+        """Give back what actors and overdue handlers held."""
+        if not all(member.leaving or member.id == self.host.node_id for member in self.shared.members):
+            await self._flush()
+
+    async def _flush(self) -> None:
+        end = monotonic() + 2 * RETRY_MAX  # others may go on putting
+        while monotonic() < end and not all(session.is_flushed for session in self.sessions.values()):
+            await self.changed.wait(end)
+
+    def stop(self, why: str) -> None:
+        """See `Service`."""
+        for task in self.serving:
+            task.cancel()
+        for session in self.sessions.values():
+            session.stop(why)
+
+    def snapshot(self) -> list[dict[str, Any]]:
+        """Return ``name``, ``durable``, ``waiting``, ``taken`` and ``failed`` of each active queue owned here."""
+        kinds = filter(None, map(self.host.kinds.by_name.get, ("ringcast:Queue", "ringcast:MemoryQueue")))
+        owners = [cast("Any", cell.actor) for kind in kinds for cell in kind.cells.values() if cell.actor is not None]
+        return [row for owner in owners if (row := owner._snapshot()) is not None]
+
+
+def session_of(shared: Shared, owner: Any, what: str) -> Session:
+    """Return this node's session with an owner, to be used before the next await; see `Shared.require_member`."""
+    shared.require_member(what)
+    if asyncio.get_running_loop() is not shared.host.loop:
+        raise RuntimeError(f"{what} was used in another event loop than that of node {shared.host.node_id}")
+    if (turn := running_turn()) is not None:
+        check_not_fenced(turn[0])
+    service, name = shared.service(Sessions), (owner._type_name, owner._key)
+    session = service.sessions.get(name)
+    if session is None:
+        session = service.sessions[name] = Session(service, owner, what)
+    return session

@@ -1,0 +1,156 @@
+"""Starts a pool, and supervises and resizes its actors. No call passes through here; see `pool_caller`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import uuid
+from typing import Any, cast
+
+from ringcast.errors import NOT_SENT, CallError, RingcastError
+
+from ...actors.actor import Actor, actor_type
+from ...actors.placement import Local, Near, Placement, Ring, check_on
+from ...actors.pools import LeastBusy, RoundRobin
+from ...actors.props import Props, props
+from ...actors.ref import POOL, ActorRef
+from ...actors.shared import NAME_MAX, checked_name
+from ...actors.supervision import PERMANENT, OneForOne
+from ..registry.host_choice import placement_from_wire, placement_to_wire
+from .pool_caller import PoolCaller, Pools, pool_ref
+from .shared import Shared, cell_of, shared_of
+from .value_format import checked_count
+
+SURVEY = 0.5
+"""Seconds between an elastic pool's surveys of the members."""
+
+GROW_AFTER, SHRINK_AFTER = 1.0, 60.0
+"""Seconds with calls waiting for all actors before one is added, and with an idle actor before one is stopped."""
+
+
+# Failures of single actors must not restart the whole pool, which would drop every mailbox.
+class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000, within=1.0)):
+    """The parent of a pool's actors, which are named by their numbers."""
+
+    def __init__(self, spec: list[Any], on: list[Any], least: int, most: int, is_round_robin: bool) -> None:
+        """Take the actors' class name, class by value, and arguments as `spec`, and their encoded placement."""
+        self._shared = shared_of(self)
+        self._spec = spec
+        self._on = Local() if on == placement_to_wire(Local()) else placement_from_wire(on) or Ring()
+        self._least, self._most, self._is_round_robin = least, most, is_round_robin
+        self._size = self._announced = least
+        self._actors: dict[int, ActorRef] = {}
+        """Those from `_size` on get no new calls, and are stopped when they have answered the rest."""
+        self._crowded = self._spare = 0
+        """The surveys in a row that found calls waiting for all actors, and those that found an idle one."""
+
+    async def on_start(self) -> None:
+        """Start the actors, or adopt them after a move."""
+        self._size = max(self._size, max(map(int, self.context.children), default=0) + 1)
+        with contextlib.suppress(RingcastError):  # `roster` tries again, and raises in its caller
+            await self._fill(self._size)
+        if self._most > self._least:
+            self.context.every(SURVEY, self.resize)
+
+    async def _fill(self, size: int) -> None:
+        name, blob, args, kwargs = self._spec
+        kind = self._shared.host.kinds.learn(name, blob)
+        living = self.context.children
+        for number in range(size):
+            if number in self._actors and str(number) in living:
+                continue
+            if not kind.is_here:
+                raise CallError(
+                    f"the pool of {name} cannot start actors: its node {kind.why_not_here}", certainty=NOT_SENT
+                )
+            made: Any = await self.context.spawn(Props(kind.actor.cls, args, kwargs), str(number), on=self._on)
+            self._actors[number] = made
+        self._size = size
+
+    async def roster(self) -> list[Any]:
+        """Return the argument of `Balancer.follow`, after replacing any actor that was stopped."""
+        await self._fill(self._size)
+        return [[self._actors[number] for number in range(self._size)], self._least, self._is_round_robin]
+
+    async def resize(self) -> None:
+        """Send the roster to the members, and add or remove an actor according to their answers."""
+        try:
+            question = cell_of(self).key, await self.roster(), list(self._actors.values())
+            async with asyncio.timeout(4 * SURVEY):
+                asked = [self._shared.call(member.id, Pools, "survey", *question) for member in self._shared.members]
+                answers = await asyncio.gather(*asked)
+            await self._adjust(any(waits for waits, _ in answers), dict(load for _, some in answers for load in some))
+        except (RingcastError, TimeoutError) as error:
+            self.context.log.debug("a pool keeps its size for now", error=repr(error))
+
+    async def _adjust(self, do_calls_wait: bool, loads: dict[ActorRef, int]) -> None:
+        lowest = min(loads.get(self._actors[number], 1) for number in range(self._size))
+        self._crowded = self._crowded + 1 if do_calls_wait or lowest > 1 else 0
+        self._spare = self._spare + 1 if not do_calls_wait and lowest == 0 else 0
+        # The members have had the roster without these since the survey before, so nothing is on its way to them.
+        for number in [number for number in self._actors if number >= max(self._size, self._announced)]:
+            if not loads.get(self._actors[number]):
+                await self.context.stop(self._actors[number])
+                del self._actors[number]
+        self._announced = self._size
+        if self._crowded * SURVEY > GROW_AFTER and self._size < self._most:
+            self._crowded = 1
+            await self._fill(self._size + 1)
+        elif self._spare * SURVEY > SHRINK_AFTER and self._size > self._least:
+            self._size -= 1
+
+
+async def start_pool(
+    shared: Shared, actors: Props[Any], size: Any, name: str | None, on: Placement, route: object
+) -> Any:
+    """See `Node.pool`."""
+    if not isinstance(actors, Props):
+        raise TypeError(f"pool takes props(Worker, …), not {actors!r:.100}")
+    if not isinstance(route, LeastBusy | RoundRobin):
+        raise TypeError(f"route={route!r:.100}: it takes LeastBusy() or RoundRobin(), with its parentheses")
+    check_on(on)
+    least, most = _bounds(size)
+    shared.require_member("a pool")
+    host = shared.host
+    kind = host.kinds.of(actor_type(actors.cls))
+    path = _path(kind.name, uuid.uuid4().hex[:12] if name is None else checked_name("pool", name))
+    await host.hosted(kind)
+    host.kinds.owner(kind, path, host.node_id if isinstance(on, Local) else None)  # raises if no member hosts the class
+    is_local = isinstance(on, Local) or (kind.actor.by_value and kind.group is None)
+    spec = [kind.name, None if is_local else host.kinds.blob(kind.name), actors.args, actors.kwargs]
+    described = props(PoolSupervisor, spec, placement_to_wire(on), least, most, isinstance(route, RoundRobin))
+    where = Local() if is_local else _near_class(shared, kind.name, path)
+    supervisor: ActorRef = await host.lifecycle.spawn(described, path, PERMANENT, where, None)
+    shared.service(Pools).balancers.pop(supervisor._key, None)  # it may be that of a stopped pool of this name
+    pool = pool_ref(shared, supervisor._key, supervisor._node)
+    try:
+        await cast("PoolCaller", pool._caller).balancer()
+    except BaseException:
+        if name is None:  # nobody else could stop it
+            host.background(host.lifecycle.stop(supervisor))
+        raise
+    return pool
+
+
+def _bounds(size: Any) -> tuple[int, int]:
+    least, most = size if size.__class__ is tuple and len(size) == 2 else (size, size)
+    if checked_count("size", least) > checked_count("size", most):
+        raise ValueError(f"size={size!r}: it takes (least, most)")
+    return least, most
+
+
+def _path(class_name: str, name: str) -> str:
+    """Return the name of a pool's supervisor; see `pool_ref`."""
+    path = f"{class_name}#{name.replace('%', '%25').replace('#', '%23').replace('/', '%2F')}"
+    if len(path) > NAME_MAX:
+        raise ValueError(f"the names of a pool and its class may have {NAME_MAX} characters together: {path!r}")
+    return path
+
+
+def _near_class(shared: Shared, class_name: str, path: str) -> Placement:
+    """Place a supervisor on a member that has its actors' class: near a keyed actor that is never activated."""
+    kinds, able = shared.host.kinds, {member.id for member in shared.members}
+    for attempt in range(64):
+        if kinds.owner_or_none(kinds.named(class_name), (path, attempt)) in able:
+            return Near(kinds.ref_by_name(class_name, (path, attempt), None))
+    return Local()
