@@ -7,10 +7,12 @@ from collections.abc import Callable
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
+from .dicts import DictAccess
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
 from .props import ActorT, Props, unsubscripted
+from .queues import QueueAccess
 from .reminders import At, Every
 from .supervision import PERMANENT, Restart
 from .supervisor import SupervisorT, supervisor_of
@@ -80,7 +82,7 @@ class ActivationProvider(Protocol):
         ...
 
 
-class Context(LockAccess, TopicAccess):
+class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
     """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
     __slots__ = ("_provider",)

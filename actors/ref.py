@@ -26,6 +26,9 @@ from .unpickled import LateCaller, cluster_of
 
 T = TypeVar("T")
 
+POOL = "ringcast:Pool"
+"""The class name in the ref of a pool. That ref has the methods of the pool's actors instead."""
+
 
 class _RefMarker:
     """The metadata of `Ref`, which tells pydantic how to validate a field."""
@@ -181,7 +184,7 @@ class ActorRef:
 def unpickle_ref(name: str, key: Any, node: str | None, options: CallOptions | None, cluster: str | None) -> ActorRef:
     """Rebuild a pickled ref. Stored pickles depend on this function's name and parameters."""
     known = itertools.chain(reversed(list(_classes)), imported_types())
-    actor = next((actor for actor in known if actor.name == name), None)
+    actor = next((actor for actor in known if actor.name == name != POOL), None)
     cls = UnknownRef if actor is None else ref_class(actor)
     return cls(LateCaller(cluster, actor), name, key, node, options)
 

@@ -73,7 +73,7 @@ class Topic(ABC, Generic[T]):
     def __init__(self, name: str, of: Any, keep: float | None) -> None:
         """Describe the topic; this sends nothing."""
         self.name, self.type, self.keep = name, of, keep
-        self._classes = _classes_of(of)
+        self._classes = classes_of(of)
 
     def _wrong_type(self, message: object) -> TypeError:
         """Return the error for a message that is no instance of `_classes`."""
@@ -126,19 +126,21 @@ class Topic(ABC, Generic[T]):
         return f"<Topic {self.name!r} of {getattr(self.type, '__name__', self.type)}>"
 
 
-def _classes_of(annotation: Any) -> tuple[type[Any], ...]:
+def classes_of(annotation: Any) -> tuple[type[Any], ...]:
     """Return the classes whose instances fit an annotation. The items of containers are not checked."""
     origin, parts = get_origin(annotation), get_args(annotation)
     if origin in (Union, UnionType, Annotated):
-        return tuple(cls for part in (parts[:1] if origin is Annotated else parts) for cls in _classes_of(part))
+        return tuple(cls for part in (parts[:1] if origin is Annotated else parts) for cls in classes_of(part))
     if origin is Literal:
         return tuple(dict.fromkeys(part.__class__ for part in parts))
     for alias in ("__supertype__", "__value__"):  # of a NewType, and of a `type` statement
         if hasattr(annotation, alias):
-            return _classes_of(getattr(annotation, alias))
+            return classes_of(getattr(annotation, alias))
     cls: Any = NoneType if annotation is None else origin or annotation
     if not isinstance(cls, type):
-        raise TypeError(f"a topic takes the type of its messages, such as Payment or dict, not {annotation!r:.100}")
+        raise TypeError(
+            f"expected the type of its messages or values, such as Payment or dict, not {annotation!r:.100}"
+        )
     if annotation is Any or getattr(cls, "_is_protocol", False):
         return (object,)
     return (dict,) if is_typeddict(cls) else (float, int) if cls is float else (cls,)

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from .actors.actor import Actor
 from .actors.context import Context, Timer
+from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
 from .actors.messages import handler
 from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
+from .actors.pools import LeastBusy, RoundRobin
 from .actors.props import Props, props
+from .actors.queues import FailedItem, Queue
 from .actors.ref import Ref, is_ref
 from .actors.reminders import At, Every
 from .actors.retries import Retry, retry
@@ -100,6 +103,7 @@ __all__ = [
     "At",
     "Authorize",
     "Backoff",
+    "Cache",
     "CallCycle",
     "CallError",
     "CallTimeout",
@@ -112,11 +116,13 @@ __all__ = [
     "Context",
     "Credential",
     "DeadLetter",
+    "Dict",
     "Dns",
     "DurableActor",
     "Event",
     "Every",
     "Executor",
+    "FailedItem",
     "Fatal",
     "HandshakeRefused",
     "Identity",
@@ -125,6 +131,7 @@ __all__ = [
     "Labels",
     "LeaseLost",
     "LeaseRegained",
+    "LeastBusy",
     "LeastLoaded",
     "Local",
     "LockLost",
@@ -143,6 +150,7 @@ __all__ = [
     "OneForAll",
     "OneForOne",
     "Props",
+    "Queue",
     "Ref",
     "RemoteError",
     "RestForOne",
@@ -151,6 +159,7 @@ __all__ = [
     "Retry",
     "Ring",
     "RingcastError",
+    "RoundRobin",
     "SecurityError",
     "Seeds",
     "StaleActivation",

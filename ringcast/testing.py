@@ -147,6 +147,10 @@ class ClusterNode:
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.spawn(props, name, restart, on)))
 
+    async def pool(self, props: Props[ActorT], **options: Any) -> ActorT:
+        """Start a pool, and return a ref whose calls go through this node; see `Node.pool`."""
+        return self._forwarder().wrap_refs(await self.run(lambda node: node.pool(props, **options)))
+
     async def supervise(self, cls: type[SupervisorT], name: str) -> SupervisorT:
         """Start a supervisor with its children, once for the cluster; see `Node.supervise`."""
         forwarder = self._forwarder()

@@ -20,7 +20,7 @@ from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, class_blob, class_from_blob
 from ...actors.placement import Labels
 from ...actors.props import require_concrete, unsubscripted
-from ...actors.ref import ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
+from ...actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
 from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_DOOR
 from ...discovery.member import Member, View
@@ -144,6 +144,8 @@ class Kinds:
         """Returns whether this node intends to host a class, even before a view lists it. Set by the node."""
         self.built_in_class: Callable[[str], type[Actor] | None] = lambda name: None
         """Imports one of ringcast's own classes by name; set by the node."""
+        self.pool_ref: Callable[[Any, str | None], ActorRef] | None = None
+        """Creates the ref of a pool from its key and node; set by the node."""
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._keyed: dict[type[Any], Kind] = {}
         """Cache of the classes that `ref` has validated."""
@@ -258,6 +260,8 @@ class Kinds:
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
         """Create a ref from a class name; an `UnknownRef` if the class is not imported."""
+        if name == POOL and self.pool_ref is not None and is_spawned(key):
+            return self.pool_ref(key, node)
         kind = self.named(name)
         cls = ref_class(kind.actor) if kind.is_here else UnknownRef
         return cls(self._caller, name, key, node)

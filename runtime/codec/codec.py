@@ -147,6 +147,11 @@ class Codec(Decoder):
             defines=defines,
         )
 
+    @property
+    def allows_pickle(self) -> bool:
+        """Whether unsupported types are pickled, and pickles are loaded."""
+        return self._allow_pickle
+
     def pack(self, frame: object) -> bytes:
         """Return `frame` as one msgpack object.
 

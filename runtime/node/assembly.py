@@ -104,7 +104,9 @@ class Parts:
         self.shared = shared
         shared.attach(host, router, system, self.store)
         self.features = {} if self.trust.is_limited else {SHARED: "yes" if is_default_store(store) else WITH_STORE}
-        self.tasks = TaskService(host, system, partial(self._make_codec, False), config, self.trust, options.data_dir)
+        self.tasks = shared.tasks = TaskService(
+            host, system, partial(self._make_codec, False), config, self.trust, options.data_dir
+        )
         self.gateway.tasks = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
         self.features |= self.tasks.features
         lease_watch.refused += [ownership, routes, self.peers]

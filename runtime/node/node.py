@@ -20,10 +20,13 @@ from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
 from ...actors.actor import on_defined
+from ...actors.dicts import DictAccess
 from ...actors.keys import ActorKey
 from ...actors.locks import LockAccess
 from ...actors.placement import Placement
+from ...actors.pools import PoolAccess
 from ...actors.props import ActorT, Props, unsubscripted
+from ...actors.queues import QueueAccess
 from ...actors.ref import require_ref
 from ...actors.supervision import PERMANENT, Restart
 from ...actors.supervisor import SupervisorT
@@ -75,7 +78,7 @@ def _nothing() -> None:
     """Do nothing. Stands in for the unsubscribe callback until the node has started."""
 
 
-class Node(LockAccess, TopicAccess, TaskMethods):
+class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMethods):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::
@@ -353,6 +356,7 @@ class Node(LockAccess, TopicAccess, TaskMethods):
 
     async def _hand_over(self, patience: float) -> None:
         """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
+        await self._shared.drain(patience)
         with contextlib.suppress(Exception):
             await self._membership.announce_leaving()
         drained = asyncio.gather(self._host.drain(patience), self._parts.gateway.leave(patience))

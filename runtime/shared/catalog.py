@@ -10,23 +10,38 @@ import importlib
 from typing import Any
 
 ACTORS: dict[str, str] = {
+    "ringcast:Cache": "cache_parts:CachePart",
+    "ringcast:Dict": "dict_parts:DictPart",
     "ringcast:Fences": "locks:Fences",
     "ringcast:Limiters": "limiters:LimiterOwner",
     "ringcast:Locks": "locks:LockOwner",
+    "ringcast:Log": "ledger_owner:LogOwner",
+    "ringcast:MemoryQueue": "ledger_owner:MemoryQueueOwner",
+    "ringcast:Pool": "pools:PoolSupervisor",
+    "ringcast:Queue": "ledger_owner:QueueOwner",
     "ringcast:Topic": "topic_door:TopicDoor",
     "ringcast:Topics": "topics:TopicOwner",
 }
 """Built-in actor classes by their ``name=``, which starts with ``ringcast:``. Stored rows depend on it."""
 
 SERVICES: dict[str, str] = {
+    "caches": "cache_parts:Caches",
     "limiters": "limiters:Limiters",
     "locks": "locks:Locks",
+    "pools": "pool_caller:Pools",
+    "queues": "ledger_session:Sessions",
     "topics": "topics:Topics",
 }
 """Subclasses of `Service` by their `name`."""
 
 HANDLES: dict[str, str] = {
+    "cache": "dicts:CacheHandle",
+    "dict": "dicts:DictHandle",
+    "kept_topic": "kept_topics:KeptTopic",
     "limiter": "limiters:Limiter",
+    "pool": "pools:start_pool",
+    "pool_ref": "pool_caller:pool_ref",
+    "queue": "queues:QueueHandle",
     "semaphore": "locks:Semaphore",
     "subscriptions": "subscriptions:Subscriptions",
     "topic": "topics:open_topic",

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from ..durable.node_store import NodeStore
     from ..routing.node_calls import NodeCalls, Verb
     from ..routing.router import Router
+    from ..tasks.service import TaskService
 
 A = TypeVar("A")
 S = TypeVar("S", bound="Service")
@@ -52,6 +54,9 @@ class Service:
     def fenced(self) -> None:
         """React to this node being declared lost. It rejoins as a new incarnation."""
 
+    async def drain(self) -> None:
+        """Finish work that needs this node's actors, before it starts to leave. Cancelled after `drain_timeout`."""
+
     async def leave(self) -> None:
         """Finish up while the leaving node can still reach the others. Cancelled after `drain_timeout`."""
 
@@ -68,6 +73,7 @@ class Shared:
 
     def __init__(self) -> None:
         """Start detached; `attach` must be called before use."""
+        self.tasks: TaskService
         self.exposed: dict[str, Any] = {}
         """The topics that this node has opened to clients, by name."""
         self._services: dict[str, Service] = {}
@@ -77,6 +83,7 @@ class Shared:
         self.host, self.router, self.system, self.store = host, router, system, store
         self._services = {}
         host.shared, host.kinds.built_in_class = self, built_in_class
+        host.kinds.pool_ref = partial(self.open, "pool_ref")
         system.verbs["shared"] = self._answer
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:
@@ -140,6 +147,13 @@ class Shared:
         """Tell the services that this node was declared lost."""
         for service in list(self._services.values()):
             service.fenced()
+
+    async def drain(self, patience: float) -> None:
+        """Give the services `patience` seconds to finish work that needs this node's actors."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                for service in list(self._services.values()):
+                    await service.drain()
 
     async def leave(self, patience: float) -> None:
         """Give the services `patience` seconds to finish up."""

@@ -85,7 +85,8 @@ class ForwardingCaller:
 
     def own(self, ref: ActorRef) -> ActorRef:
         """Return the node's own ref of the same actor."""
-        return type(ref)(self._node._router, ref._type_name, ref._key, ref._node, ref._options)
+        caller = self._node._kinds.ref_by_name(ref._type_name, ref._key, ref._node)._caller  # a pool has its own
+        return type(ref)(caller, ref._type_name, ref._key, ref._node, ref._options)
 
     def wrap_refs(self, value: T) -> T:
         """Return `value` with the node's refs replaced by forwarding refs."""

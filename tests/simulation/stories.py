@@ -10,6 +10,7 @@ from ringcast import NodeConfig
 from ringcast.runtime.simulation import Quality, Simulation
 
 from .company import Company
+from .data_stories import data
 from .desk import Desk
 from .faults import CROWDS, DURABLE_FAULTS, FAULTS, GOOD, UP_MAX, Fate
 from .journals import Treasury
@@ -195,6 +196,7 @@ STORIES = {
     "crowded": crowded,
     "trees": trees,
     "durable": durable,
+    "data": data,
 }
 """By name."""
 
