@@ -1,0 +1,34 @@
+"""The real clocks, which keep running when a test freezes time.
+
+freezegun replaces the functions of `time` in every imported module, and finds them by identity. Leases and timeouts
+would stop, and certificates would get dates that OpenSSL rejects. These functions come from a private instance of the
+built-in `time` module, so they are not found, and are just as fast.
+
+Use `monotonic` for all durations. Dates that the application sees, such as those of reminders, use `time.time`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from importlib.machinery import BuiltinImporter
+from importlib.util import module_from_spec
+
+__all__ = ["keep_real_time", "monotonic", "unix_time"]
+
+assert time.__spec__ is not None
+_time = module_from_spec(time.__spec__)
+BuiltinImporter.exec_module(_time)
+
+monotonic: Callable[[], float] = _time.monotonic
+unix_time: Callable[[], float] = _time.time
+
+
+def keep_real_time(loop: asyncio.AbstractEventLoop) -> None:
+    """Make one of asyncio's own loops use `monotonic`: a timer set under a frozen clock might never fire.
+
+    A loop that has a clock of its own, such as uvloop's or a virtual one, is left alone.
+    """
+    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
+        vars(loop)["time"] = monotonic
