@@ -21,6 +21,8 @@ from __future__ import annotations
 import threading
 import time
 
+from ringcast.clock import monotonic
+
 __all__ = ["NEVER", "Gate", "boot_time"]
 
 NEVER = float("-inf")
@@ -31,7 +33,7 @@ def boot_time() -> float:
     try:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     except AttributeError:
-        return time.monotonic()
+        return monotonic()
 
 
 class Gate:
@@ -86,4 +88,4 @@ class Gate:
 
     def _set(self, until: float, now: float) -> None:
         self.until = until
-        self.until_monotonic = until - now + time.monotonic()
+        self.until_monotonic = until - now + monotonic()

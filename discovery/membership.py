@@ -12,12 +12,12 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
 
@@ -121,7 +121,7 @@ class Membership:
             trust.node_id,
             address="",
             labels=dict(labels),
-            incarnation=time.time_ns() // 1_000_000,
+            incarnation=int(unix_time() * 1000),
             hosts=hosts,
             hosts_by_value=hosts_by_value,
             key=trust.key if trust.is_encrypted else b"",

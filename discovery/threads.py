@@ -12,6 +12,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from ringcast.clock import keep_real_time
+
 from .forks import close_inherited
 
 __all__ = ["LoopThread", "TickThread"]
@@ -41,6 +43,7 @@ class LoopThread:
         self._on_end = on_end
         # Bypass the event loop policy: if the application uses uvloop, only its own thread should.
         self.loop = asyncio.SelectorEventLoop()
+        keep_real_time(self.loop)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:

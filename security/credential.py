@@ -18,13 +18,13 @@ from __future__ import annotations
 import base64
 import re
 import ssl
-import time
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.values import dataclass
 
@@ -158,7 +158,7 @@ class Credential:
 
     def dialling(self) -> ssl.SSLContext:
         """Return the SSL context for a client's connections to nodes."""
-        context = client_side(self.leaf, self.trusted_cas(time.time()), ALPN[CLIENTS])
+        context = client_side(self.leaf, self.trusted_cas(unix_time()), ALPN[CLIENTS])
         if self.identity.signed_by is not None:
             # Wrapping is the only way to set the SNI name on every connection that uses this context.
             asking = partial(context.wrap_bio, server_hostname=sni_name(self.identity.signed_by))

@@ -21,12 +21,12 @@ import math
 import os
 import re
 import secrets
-import time
 from collections import Counter
 from collections.abc import MutableMapping
 from functools import cached_property
 from pathlib import Path
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
 from ringcast.values import dataclass
@@ -242,7 +242,7 @@ def find_secret(
     path = user_data() / "secret"
     if not path.exists():
         try:
-            create_private(path, Secret((new_key(time.time()),)).render())
+            create_private(path, Secret((new_key(unix_time()),)).render())
         except ConfigError as error:
             raise ConfigError(
                 f"{error}. A node without a secret makes one there for this user: give it one with Node(secret=…) or "

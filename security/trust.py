@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import os
 import ssl
-import time
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger
 
@@ -74,7 +74,7 @@ class Trust:
             is_encrypted: Whether connections use TLS.
             is_named: Whether a secret was configured explicitly.
             unique: The unique part of the node id, in hex; random by default.
-            clock: Returns the Unix time in seconds; `time.time` by default.
+            clock: Returns the Unix time in seconds; `unix_time` by default.
 
         Raises:
             ConfigError: If the secret, credential or certificate is unusable.
@@ -83,7 +83,7 @@ class Trust:
         self.is_encrypted = is_encrypted
         self.is_named = is_named
         self._origin = origin
-        self._clock = clock if clock is not None else time.time  # looked up late, so a simulation can replace it
+        self._clock = clock if clock is not None else unix_time  # looked up late, so a simulation can replace it
         from .authority import OwnKey
 
         self._own = OwnKey()

@@ -17,9 +17,9 @@ import math
 from collections import deque
 from collections.abc import Awaitable
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
+from ringcast.clock import monotonic
 from ringcast.errors import WrongArguments
 
 from ...actors.actor import Actor

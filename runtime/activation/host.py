@@ -17,9 +17,9 @@ import random
 import zlib
 from collections.abc import Callable, Container, Coroutine
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, NodeStopped, RingcastError, StoreError, Unreachable
 from ringcast.logger import get_logger
 

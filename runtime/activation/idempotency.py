@@ -11,10 +11,10 @@ actor holds it. So one client cannot use up the bytes of another.
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
 from .envelope import ClientSink, Sealer, Sink

@@ -7,8 +7,9 @@ import contextlib
 import contextvars
 import math
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING
+
+from ringcast.clock import monotonic
 
 from ..flow.slices import CHECK, Job, run_to_end
 

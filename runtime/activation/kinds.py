@@ -9,9 +9,9 @@ that host its class and match its placement. Classes with the same hosts share a
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type

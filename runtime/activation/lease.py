@@ -22,9 +22,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from time import monotonic
 from typing import Protocol
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, Certainty, Unreachable
 from ringcast.logger import get_logger
 

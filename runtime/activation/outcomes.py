@@ -12,9 +12,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Coroutine
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, CallTimeout, Certainty, WrongArguments
 
 from ...actors.messages import Message

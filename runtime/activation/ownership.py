@@ -20,9 +20,9 @@ released.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, Unreachable
 
 from ...discovery.lease_gate import Gate

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import aclosing
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout
 
 from ...actors.turn import DEADLINE, running_turn, set_turn

@@ -16,6 +16,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, overload
 
+from ringcast.clock import keep_real_time
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.actor import Actor
@@ -160,6 +161,7 @@ class Client(TopicAccess, TaskMethods):
         router, host, uplink = self._router, self._host, self._uplink
         router.loop = router.routes.loop = router.deadlines.loop = asyncio.get_running_loop()
         host.loop = host.runners.loop = router.loop
+        keep_real_time(router.loop)
         router.stopped = None
         await uplink.start()
         try:

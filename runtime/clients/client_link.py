@@ -12,9 +12,9 @@ import secrets
 from collections import deque
 from collections.abc import Generator, Iterable
 from datetime import UTC, datetime
-from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic, unix_time
 from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAllowed, RingcastError, Unreachable
 
 from ...actors.messages import Message
@@ -127,7 +127,7 @@ class ClientLink(Link):
         why = f"the credential has expired, at {when}; `ringcast secret issue` makes a new one"
         if self._end is not None:
             self._end.cancel()
-        self._end = self.loop.call_later(max(end - time(), 0.0), self.dismiss, why)
+        self._end = self.loop.call_later(max(end - unix_time(), 0.0), self.dismiss, why)
 
     def extend_until(self, client: Identity, end: float) -> None:
         """Keep the connection open for pending replies until the client's new certificate expires at `end`."""

@@ -10,12 +10,12 @@ from __future__ import annotations
 import contextlib
 import os
 import ssl
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Protocol
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 
 from ...security.credential import Credential, is_credential, issue
@@ -103,7 +103,7 @@ class ClientCredentials:
         credential: str | os.PathLike[str] | Credential | None,
         secret: Where | None,
         cluster: str | None,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = unix_time,
     ) -> None:
         """Load the credential, or find the secret. `clock` returns Unix time.
 

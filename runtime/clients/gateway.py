@@ -18,9 +18,9 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Iterator
-from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic, unix_time
 from ringcast.errors import HandshakeRefused
 from ringcast.logger import get_logger
 
@@ -133,7 +133,7 @@ class Gateway:
         try:
             connection.identity = identity = self.trust.peer(tls, CLIENTS)
             self._check_room(identity)
-            if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
+            if unix_time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
             self._refuse_connection(connection, error)
@@ -167,7 +167,7 @@ class Gateway:
         try:
             check_protocol(hello, f"client {identity.name}", f"node {self.trust.node_id}")
             self._check_room(identity)
-            if time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
+            if unix_time() >= identity.until:  # OpenSSL still accepts it in the second of expiry
                 raise HandshakeRefused("the credential has expired; `ringcast secret issue` makes a new one")
         except HandshakeRefused as error:
             self._refuse_connection(connection, error)

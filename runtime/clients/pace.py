@@ -22,8 +22,10 @@ import asyncio
 import gc
 import ssl
 from collections import deque
-from time import monotonic, thread_time
+from time import thread_time
 from typing import Protocol
+
+from ringcast.clock import monotonic
 
 from ...security.tunnel import Tunnel
 

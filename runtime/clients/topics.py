@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.messages import HandlerOptions, Message

@@ -17,10 +17,10 @@ import asyncio
 import contextlib
 import random
 import ssl
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import unix_time
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
@@ -335,7 +335,7 @@ class Uplink:
             self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message))
             self.log.debug("connected", node=node, address=address)
             assert identity is not None, "a connected node has presented a certificate"
-            link, left = self.gateway, max(identity.until - time.time(), 0.0)
+            link, left = self.gateway, max(identity.until - unix_time(), 0.0)
             loop.call_later(min(left, DAY), self._reverify, link, connection)
             answer.set_result(None)
 

@@ -404,6 +404,8 @@ class Codec(Decoder):
             value.refuse()
         elif type in kind.__mro__:
             known = Code.CLASS, self._class_parts
+        elif kind.__module__ == "freezegun.api":  # its dates stand in for plain ones, also in stored state
+            known = extensions.OF_TYPE.get(kind.__mro__[1])
         else:
             known = take_apart_buffer(kind, self._bulk) or self._take_apart_named(kind)
         if known is not None:

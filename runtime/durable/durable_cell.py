@@ -20,9 +20,9 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import (
     NOT_SENT,
     CallError,

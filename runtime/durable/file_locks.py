@@ -21,6 +21,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from ringcast.clock import monotonic
+
 from .store_user import StoreUser
 
 __all__ = ["InUseError", "Slot", "is_used", "take_slot"]
@@ -64,9 +66,9 @@ class _SlotFile:
             return False
 
     def lock_all(self) -> None:
-        end = time.monotonic() + _PATIENCE
+        end = monotonic() + _PATIENCE
         while not self._lock(0):
-            if time.monotonic() > end:
+            if monotonic() > end:
                 raise OSError(f"{self.path} is locked by a stalled process")
             time.sleep(0.001)
 

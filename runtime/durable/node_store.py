@@ -13,9 +13,9 @@ import contextlib
 import json
 import time
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 

@@ -16,9 +16,9 @@ import asyncio
 import math
 import time
 from dataclasses import replace
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.values import dataclass
 
 from ...actors.reminders import At, Every

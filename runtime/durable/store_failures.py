@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from time import monotonic
-
+from ringcast.clock import monotonic
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 

@@ -29,8 +29,9 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Callable
-from time import monotonic
 from typing import Final, Protocol, Self
+
+from ringcast.clock import monotonic
 
 EARLY: Final = 0.5
 """Tracking starts when a call has waited this fraction of its timeout."""

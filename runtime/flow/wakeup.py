@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from time import monotonic
+
+from ringcast.clock import monotonic
 
 
 class Signal:

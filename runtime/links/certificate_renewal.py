@@ -21,10 +21,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from ringcast.clock import monotonic
 from ringcast.errors import HandshakeRefused
 from ringcast.values import dataclass
 

@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager
 from types import ModuleType, TracebackType
 from typing import Any, Never, NoReturn, Self, TypeVar, cast
 
+from ringcast.clock import keep_real_time
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
@@ -257,6 +258,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             )
         self._state = "starting"
         self._loop = asyncio.get_running_loop()
+        keep_real_time(self._loop)
         self._parts.bind(self._loop)
         self._first_view = self._loop.create_future()
         self._membership.update(hosts=self._hosted())

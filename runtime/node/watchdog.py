@@ -21,9 +21,10 @@ import threading
 import traceback
 from collections import deque
 from collections.abc import Callable
-from time import monotonic, process_time
+from time import process_time
 from typing import NamedTuple
 
+from ringcast.clock import monotonic
 from ringcast.logger import get_logger
 
 from ...discovery.threads import TickThread

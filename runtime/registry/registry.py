@@ -16,9 +16,9 @@ import asyncio
 import contextlib
 import itertools
 from collections.abc import Iterable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,

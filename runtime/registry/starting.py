@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ringcast.clock import monotonic
 from ringcast.errors import (
     NOT_SENT,
     CallError,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Iterator
-from time import monotonic
 from types import FrameType
 from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
 
 from ..activation.handler_tasks import tasks_by_cell
 from ..links.calls import Call

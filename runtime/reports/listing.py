@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
+
+from ringcast.clock import monotonic
 
 from . import rows
 from .census import Largest

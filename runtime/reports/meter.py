@@ -8,8 +8,9 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
 
 from ...actors.actor import ActorType, imported_types
 from .sampling import Estimate, Probe, Samples

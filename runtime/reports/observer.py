@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from time import monotonic
+
+from ringcast.clock import monotonic
 
 from .attention import RECENT
 from .cluster import Cluster, ask_all

@@ -7,9 +7,9 @@ import statistics
 import time
 from collections import Counter
 from collections.abc import Mapping
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.logger import recent_warnings
 from ringcast.version import __version__
 

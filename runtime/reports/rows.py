@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from ringcast.clock import monotonic
 from ringcast.logger import recent_warnings
 
 from ...actors.ref import SPAWNED, display

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from time import monotonic
 from typing import Any, Generic, TypeVar
+
+from ringcast.clock import monotonic
 
 T = TypeVar("T")
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from itertools import islice
-from time import monotonic
 from typing import Any, TypeVar
+
+from ringcast.clock import monotonic
 
 T = TypeVar("T")
 

@@ -10,8 +10,9 @@ import functools
 import os
 import threading
 from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
+
+from ringcast.clock import monotonic
 
 if TYPE_CHECKING:
     from ...actors.messages import Message

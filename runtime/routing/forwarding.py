@@ -7,9 +7,9 @@ message that cannot be forwarded fails alone: later messages follow, and the act
 from __future__ import annotations
 
 import math
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import CodecError
 
 from ...actors.ref import display

@@ -11,9 +11,9 @@ import asyncio
 import hashlib
 import math
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed, RingcastError, Unreachable
 
 from ...actors.messages import Message

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 
 from ...actors.messages import HandlerOptions, Message

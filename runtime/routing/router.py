@@ -14,9 +14,9 @@ import weakref
 from asyncio import _get_running_loop as running_loop
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,

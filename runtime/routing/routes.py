@@ -16,9 +16,9 @@ import threading
 from collections import deque
 from collections.abc import Collection
 from itertools import islice
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, NodeStopped, Unreachable
 
 from ...actors.ref import display, is_spawned

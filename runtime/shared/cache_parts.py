@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from time import monotonic
 from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
 
 from .dict_parts import PARTS, Part
 from .lru import Lru

@@ -7,9 +7,9 @@ import itertools
 import math
 import random
 from dataclasses import dataclass
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import OrderedDict
-from time import monotonic
 from typing import Any
+
+from ringcast.clock import monotonic
 
 from ..flow.wakeup import Signal
 from .limiter_rules import Allowance, LimiterRules, LimiterSeat

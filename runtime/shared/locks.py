@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, StoreError
 
 from ...actors.durable import DurableActor

@@ -13,9 +13,9 @@ import contextvars
 import math
 import zlib
 from collections.abc import Callable, Coroutine
-from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 
 from ...actors.actor import Actor, actor_type

@@ -15,9 +15,9 @@ import random
 import zlib
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Generator
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallTimeout
 
 from ...actors.ref import POOL, ActorRef, UnknownRef, display, ref_class

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator
-from time import monotonic
 from typing import Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
 from ...actors.actor import Actor

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from time import monotonic
 from typing import Any
+
+from ringcast.clock import monotonic
 
 from ..flow.inbox import BufferedInbox, let_readers_run, room_in
 from ..flow.wakeup import Signal

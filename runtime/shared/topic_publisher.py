@@ -10,9 +10,9 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
 from ..flow.wakeup import Signal

@@ -6,9 +6,9 @@ import asyncio
 import math
 from functools import partial
 from itertools import accumulate, pairwise
-from time import monotonic
 from typing import Any, TypeVar, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
 
 from ...actors.topics import Inbox, Topic, WhenFull

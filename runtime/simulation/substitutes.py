@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 
+from ringcast import clock as real_clock
 from ringcast import logger
 
 from ...actors.actor import defined_modules
@@ -56,7 +57,7 @@ PATCHED_PREFIX = "ringcast."
 LAZY_MODULES = (archive, authority, engine, membership, observer, reporter, sqlite)
 """Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
-UNPATCHED_PREFIXES = ("ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
+UNPATCHED_PREFIXES = ("ringcast.clock", "ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
 
 SIMULATED_MODULES = (time, os, uuid, secrets, socket, random, structlog)
 
@@ -159,6 +160,8 @@ class Substitutes:
             return Log(log, values)
 
         functions: dict[Any, Any] = {
+            real_clock.monotonic: monotonic,
+            real_clock.unix_time: wall,
             time.monotonic: monotonic,
             time.perf_counter: monotonic,
             time.time: wall,

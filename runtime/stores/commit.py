@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from time import monotonic
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, StaleActivation, StoreError, VersionConflict
 
 from .interfaces import Outcome, Store, Write, Written

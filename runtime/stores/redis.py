@@ -27,7 +27,6 @@ import re
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from math import ceil
-from time import monotonic
 from typing import Any, NoReturn, cast
 from urllib.parse import urlsplit
 
@@ -36,6 +35,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import BusyLoadingError, ReadOnlyError, RedisError, ResponseError
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 

@@ -24,9 +24,10 @@ import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from time import monotonic, thread_time
+from time import thread_time
 from typing import Any, TypeVar
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
 from .commit_pace import CommitPace

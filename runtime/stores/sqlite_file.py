@@ -26,6 +26,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import TypeVar
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
 from .interfaces import Write, Written
@@ -273,13 +274,13 @@ class SQLiteFile:
 
     def _retry_busy(self, work: Callable[[], T]) -> T:
         """Call `work`, retrying for up to `busy` seconds while the database is locked."""
-        end = time.monotonic() + self._busy
+        end = monotonic() + self._busy
         pause = 0.0002
         while True:
             try:
                 return work()
             except sqlite3.OperationalError as error:
-                if not _is_busy(error) or time.monotonic() > end:
+                if not _is_busy(error) or monotonic() > end:
                     raise
             time.sleep(pause * self._random.uniform(0.5, 1.5))  # jitter keeps processes from colliding again
             pause = min(pause * 1.5, 0.01)

@@ -10,7 +10,8 @@ from __future__ import annotations
 import os
 import sqlite3
 from pathlib import Path
-from time import monotonic
+
+from ringcast.clock import monotonic
 
 from .sqlite_mark import is_same_file
 

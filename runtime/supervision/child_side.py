@@ -6,8 +6,9 @@ A supervisor on another node sends them through `NodeCalls`. It repeats unanswer
 from __future__ import annotations
 
 import math
-from time import monotonic
 from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
 
 from ...actors.ref import ActorRef
 from ..activation.ownership import FENCED

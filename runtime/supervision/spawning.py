@@ -14,9 +14,9 @@ import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, RingcastError, Unreachable
 
 from ...actors.actor import actor_type

@@ -20,9 +20,9 @@ import math
 import random
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
 from ...actors.ref import ActorRef, child_name, is_spawned

@@ -21,9 +21,9 @@ import asyncio
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
 from ...actors.ref import ActorRef, is_spawned, require_ref

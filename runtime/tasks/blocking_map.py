@@ -9,8 +9,9 @@ import concurrent.futures
 import math
 import threading
 from collections.abc import Iterable, Iterator, Sized
-from time import monotonic
 from typing import Any
+
+from ringcast.clock import monotonic
 
 from .dispatcher import Dispatcher, refuse_on_loop
 from .jobs import Failed, Job

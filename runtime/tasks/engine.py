@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import ConfigError
 
 from ...discovery.forks import notify_after_fork

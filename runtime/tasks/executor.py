@@ -7,9 +7,9 @@ import concurrent.futures
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from time import monotonic
 from typing import Any, ParamSpec, TypeVar
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from .blocking_map import BlockingMap

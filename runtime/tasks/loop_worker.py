@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from time import monotonic
 from typing import Any
+
+from ringcast.clock import monotonic
 
 from .execution import BEGUN, DIFFERS, Death, Event, Order, Refused, Report, dump_result, load_call, load_function
 from .functions import differs

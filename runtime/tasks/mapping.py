@@ -7,9 +7,9 @@ import contextlib
 import itertools
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterator
-from time import monotonic
 from typing import Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from .dispatcher import Dispatcher

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from time import monotonic
 from typing import TYPE_CHECKING, ClassVar
 
+from ringcast.clock import monotonic
 from ringcast.logger import get_logger
 
 if TYPE_CHECKING:

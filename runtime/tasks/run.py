@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from time import monotonic
+
+from ringcast.clock import monotonic
 
 from .execution import Order, Worker
 from .slots import Ticket

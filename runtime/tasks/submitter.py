@@ -6,9 +6,9 @@ import asyncio
 import contextvars
 import random
 from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, NodeStopped, NotAllowed, Unreachable, WorkerLost
 
 from ...actors.supervision import Backoff

@@ -18,8 +18,9 @@ import socket
 import sys
 import threading
 from collections import deque
-from time import monotonic
 from typing import Any, NamedTuple
+
+from ringcast.clock import monotonic
 
 from .execution import (
     BEGUN,

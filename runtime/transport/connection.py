@@ -15,11 +15,11 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, cast
 
 import msgpack
 
+from ringcast.clock import monotonic
 from ringcast.errors import CodecError
 
 from ...discovery.msgpack_check import SMALL, check_msgpack

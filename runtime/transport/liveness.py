@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from time import monotonic
 from typing import Protocol
+
+from ringcast.clock import monotonic
 
 from ...discovery.transport.keepalive import GONE_AFTER, AckMonitor, tcp_info_of
 from ...discovery.transport.sockets import tolerate_busy_peer
