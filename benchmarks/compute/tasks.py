@@ -72,7 +72,7 @@ async def growth_of_unread_map(node: ringcast.Node) -> float:
         async with asyncio.timeout(60):
             while done != (done := node.stats()["tasks_run"]):  # noqa: ASYNC110
                 await asyncio.sleep(2)
-        return (psutil.Process().memory_info().rss - before) / (1 << 20)
+        return float(psutil.Process().memory_info().rss - before) / (1 << 20)
 
 
 async def on_a_node(options: dict[str, Any], peer: Executor, rounds: int, scale: float) -> list[Comparison]:

@@ -7,6 +7,7 @@ A function is called in the node's process, at the moment when its task begins. 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -52,9 +53,9 @@ class VirtualFiles(Files):
         """Write at the end of a file."""
         self._content(handle)[offset:] = b"".join(parts)
 
-    def read(self, handle: str) -> bytearray:
+    def read(self, handle: str, offset: int = 0, most: int = sys.maxsize) -> bytearray:
         """Return a writable copy."""
-        return self._content(handle).copy()
+        return self._content(handle)[offset : offset + most]
 
     def view(self, handle: str) -> memoryview:
         """Return a read-only copy."""

@@ -75,7 +75,9 @@ class TaskMethods:
     @overload
     def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
     @overload
-    def submit(self, fn: Callable[..., R], kept: Kept[Any], /, *args: object, **kwargs: object) -> asyncio.Task[R]: ...
+    def submit(  # type: ignore[overload-cannot-match]  # mypy assumes that `P` covers it
+        self, fn: Callable[..., R], kept: Kept[Any], /, *args: object, **kwargs: object
+    ) -> asyncio.Task[R]: ...
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> asyncio.Task[Any]:
         """Run ``fn(*args, **kwargs)`` on any node, and return an asyncio task for its result.
 

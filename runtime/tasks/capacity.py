@@ -19,7 +19,8 @@ class Resources(NamedTuple):
 
     def covers(self, needs: Resources) -> bool:
         """Return whether there is enough of each resource that is needed."""
-        return all(need <= have for need, have in zip(needs, self, strict=True) if need)
+        slots, memory, places = needs
+        return not (slots > max(self.slots, 0) or memory > max(self.memory, 0) or places > max(self.places, 0))
 
     def fits(self, needs: Resources) -> int:
         """Return how many tasks with these needs can run at once."""
@@ -27,7 +28,8 @@ class Resources(NamedTuple):
 
     def plus(self, other: Resources, times: int = 1) -> Resources:
         """Return the sum with `times` times `other`."""
-        return Resources(*(mine + times * theirs for mine, theirs in zip(self, other, strict=True)))
+        slots, memory, places = other
+        return Resources(self.slots + times * slots, self.memory + times * memory, self.places + times * places)
 
 
 class Hello(NamedTuple):

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from .jobs import Job, Payload, Sink, Span, TaskOptions
+from .jobs import Classes, Job, Payload, Sink, Span, TaskOptions
 from .kept import Kept
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
@@ -24,7 +24,7 @@ class Packing(Protocol):
         """Pack the function of a `map`."""
         ...
 
-    def argument(self, value: object) -> Argument:
+    def argument(self, value: object, classes: Classes) -> Argument:
         """Pack an item of a `map`."""
         ...
 

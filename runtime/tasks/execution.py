@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, cast
 from ringcast.errors import CodecError, Unreachable
 
 from ...actors.ref import UnknownRef
-from .jobs import FILE_BYTES, Payload
+from .jobs import FILE_BYTES, Classes, Payload
 from .packing import MissingModule, Packed, Packer
 
 
@@ -119,9 +119,9 @@ def load_call(packer: Packer, order: Order, function: Any, payload: Payload) -> 
     return (value[0] if function is None else function), value[1], value[2]
 
 
-def dump_result(packer: Packer, order: Order, result: object) -> Packed:
+def dump_result(packer: Packer, order: Order, result: object, classes: Classes | None = None) -> Packed:
     """Pack a task's result."""
-    return packer.dump(result, file_bytes=0 if order.keep else FILE_BYTES)
+    return packer.dump(result, file_bytes=0 if order.keep else FILE_BYTES, classes=classes)
 
 
 def completed(result: Any) -> Any:

@@ -174,8 +174,10 @@ class TaskExecutor(concurrent.futures.Executor):
             self._is_shut_down = True
             futures, maps = list(self._futures), list(self._maps)
         if cancel_futures:
-            for pending in (*futures, *maps):
-                pending.cancel()
+            for future in futures:
+                future.cancel()
+            for unfinished in maps:
+                unfinished.cancel()
         if wait and (maps or not all(future.done() for future in futures)):
             refuse_on_loop(self._dispatcher, "shutdown()", "`await asyncio.to_thread(executor.shutdown)`")
             for unfinished in maps:

@@ -6,6 +6,7 @@ import contextlib
 import mmap
 import os
 import re
+import sys
 from collections.abc import Callable, Iterable, Sequence
 
 from .kept import size_of
@@ -39,10 +40,11 @@ class Files:
             file.seek(offset)
             file.writelines(parts)
 
-    def read(self, handle: str) -> bytearray:
-        """Return a writable copy of a file's content."""
-        content = bytearray(size_of(handle))
+    def read(self, handle: str, offset: int = 0, most: int = sys.maxsize) -> bytearray:
+        """Return a writable copy of a file's content, or of a part of it."""
+        content = bytearray(min(most, size_of(handle) - offset))
         with open(self._path(handle), "rb") as file:
+            file.seek(offset)
             file.readinto(content)
         return content
 

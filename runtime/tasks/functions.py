@@ -92,3 +92,16 @@ def by_value(names: Iterable[str]) -> Iterator[None]:
                 library.register_pickle_by_value(sys.modules[name])
                 stack.callback(library.unregister_pickle_by_value, sys.modules[name])
         yield
+
+
+def reduce_cached(fn: Any) -> tuple[Any, ...] | None:
+    """Return the reduction of a `functools.lru_cache` function that must travel by value, which cloudpickle lacks."""
+    if fn.__class__ is not _names.__class__:
+        return None
+    modules = {*MAIN_MODULES, *cast("Any", cloudpickle).list_registry_pickle_by_value()}
+    is_named = fn.__module__ in sys.modules and fn.__module__ not in modules and "<locals>" not in fn.__qualname__
+    return None if is_named else (_cached, (fn.__wrapped__, fn.cache_parameters()))
+
+
+def _cached(fn: Any, parameters: dict[str, Any]) -> object:
+    return functools.lru_cache(parameters["maxsize"], parameters["typed"])(fn)

@@ -21,6 +21,9 @@ from .capacity import Demand
 
 Payload: TypeAlias = Any
 
+Classes: TypeAlias = dict[type, tuple[int, bytes]]
+"""A cache of classes that have been pickled by value."""
+
 NUMBERS = frozenset({type(None), bool, int, float})
 """The types that are always their own payload."""
 

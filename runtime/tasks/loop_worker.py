@@ -61,6 +61,6 @@ class LoopWorker:
         except Refused as refused:
             self._events.put_nowait(refused.args[0])
             return
-        except (Exception, SystemExit, BaseExceptionGroup, asyncio.CancelledError) as error:  # the task ends below
+        except BaseException as error:  # whatever a task raises is its outcome, and must not stop the node
             payload, size = packer.dump_error(error), ERROR_BYTES
         self._events.put_nowait(Report([payload], size, monotonic() - began, 0))

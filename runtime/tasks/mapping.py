@@ -13,7 +13,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from .dispatcher import Dispatcher
-from .jobs import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Failed, Job, Span
+from .jobs import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Failed, Job, Span
 
 READ_SECONDS = 0.01
 """The longest time for reading items in one step. Then they are queued, and the event loop gets a turn."""
@@ -45,6 +45,7 @@ class MapRun:
         self._early: dict[int, tuple[int, list[Any], int]] = {}
         self._next = self._delivered_bytes = self._taken_bytes = 0
         self._item_bytes = PAYLOAD_BYTES
+        self._classes: Classes = {}
         self._unread: deque[Any] = deque()
         self._room = asyncio.Event()
         self._feeder: asyncio.Task[None] | None = None
@@ -189,7 +190,7 @@ class MapRun:
     def _pack(self, item: object, spans: list[Span]) -> int:
         """Pack an item before the next is read, as a generator may reuse the object. Return its size."""
         try:
-            payload, size, holds, prefers = self.dispatcher.packing.argument(item)
+            payload, size, holds, prefers = self.dispatcher.packing.argument(item, self._classes)
         except CodecError as error:
             payload, size, holds, prefers = Failed(error), PAYLOAD_BYTES, (error,), None
         if spans and not holds and not spans[-1].holds:

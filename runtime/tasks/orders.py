@@ -12,7 +12,7 @@ from .backlog import Chunk
 from .dispatcher import Argument
 from .execution import Order, Refusal, Refused
 from .functions import by_value, captured, digest_of, own_modules
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Job, Payload, Sink, Span, TaskOptions, handles_in
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, Payload, Sink, Span, TaskOptions, handles_in
 from .kept import Kept
 from .options import declaration_of, is_async, name_of, unwrapped
 from .packing import Packer
@@ -57,9 +57,9 @@ class Orders:
         job.is_map = True
         return job
 
-    def argument(self, value: object, file_bytes: int = FILE_BYTES) -> Argument:
+    def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
         """Pack a value, which arrives with its `Kept` handles replaced by their values."""
-        payload, size, kept, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes)
+        payload, size, kept, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
         prefers = max(kept, key=lambda one: one.size).node if kept else None
         return payload, size, kept if file is None else (*kept, self._transfers.own(file)), prefers
 
@@ -101,7 +101,7 @@ class Orders:
     def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
         job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
         if is_packed:
-            job.function, _, job.holds, _ = self.argument(fn, FUNCTION_BYTES)
+            job.function, _, job.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)
             job.digest = digest_of(fn)
         return job
 
@@ -113,7 +113,7 @@ class Orders:
             inlined = [handle for handle in kept if packer.files.has(handle) and packer.mentions([handle], lacks)]
             if not inlined and not packer.mentions(payload, lacks):
                 return payload
-            payload, _, more, _ = self.argument(packer.load(payload, resolved=inlined), file_bytes)
+            payload, _, more, _ = self.argument(packer.load(payload, resolved=inlined), file_bytes=file_bytes)
         except RingcastError as error:
             raise Refused(Refusal(1, f"it lacks the module {lacks[0]}, which cannot be sent: {error}")) from None
         holds += more

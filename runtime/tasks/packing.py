@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import io
+import itertools
 import pickle
 import secrets
 import struct
@@ -31,11 +32,14 @@ from ..codec.error_parts import reduce_error
 from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
 from .files import Files
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Payload
+from .functions import reduce_cached
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
 from .kept import Kept, size_of
 from .tables import reduce_table
 
 _SERIALIZED = (bytes, list, bytearray)
+_SCALARS = NUMBERS | {str}
+_FLAT_MAX = 100
 _ALIGNMENT = 64
 _TEXT_MAX = 4096
 """A longer str is pickled, so that it can become a file."""
@@ -60,14 +64,18 @@ class Packer:
     def __init__(self, node: str, files: Files, make_ref: Callable[[str, Any, str | None], object]) -> None:
         """Write to the `files` of `node`, and bind loaded refs with `make_ref`."""
         self.node, self.files, self._make_ref = node, files, make_ref
+        self._load_class = functools.lru_cache(maxsize=64)(self._class_from)
 
-    def dump(self, value: object, *, is_argument: bool = False, file_bytes: int = FILE_BYTES) -> Packed:
+    def dump(
+        self, value: object, *, is_argument: bool = False, file_bytes: int = FILE_BYTES, classes: Classes | None = None
+    ) -> Packed:
         """Pack a value.
 
         Args:
             value: Anything that cloudpickle supports, and refs.
             is_argument: Whether `Kept` handles in it are to be loaded as their values.
             file_bytes: The size from which the value becomes a file.
+            classes: Shared by the values of one map or chunk, so that a class is pickled by value once for all.
 
         Raises:
             CodecError: If it cannot be pickled or stored.
@@ -76,8 +84,11 @@ class Packer:
             return Packed(value, PAYLOAD_BYTES)
         if file_bytes and type(value) is str and len(value) <= _TEXT_MAX:
             return Packed(value, PAYLOAD_BYTES + len(value))
+        if _is_flat(value) and len(body := pickle.dumps(value, 5)) < file_bytes:
+            return Packed(body, PAYLOAD_BYTES + len(body))
         output = _Output()
         pickler = _Pickler(output, is_argument, output.take_buffer)
+        pickler.classes = classes
         pickler.run(value)
         kept = tuple(pickler.kept)
         handles = [one._handle for one in kept]
@@ -98,9 +109,15 @@ class Packer:
         """
         if payload.__class__ not in _SERIALIZED:
             return payload
+        if type(payload) is bytes and pickle.STACK_GLOBAL not in payload:  # only built-in values
+            return pickle.loads(payload)
         pickled, *buffers = self._open(payload)
         unpickler = _Unpickler(io.BytesIO(pickled), buffers=buffers)
-        unpickler.bound = {"_ref": self._make_ref, "_kept": functools.partial(self._load_kept, resolved)}
+        unpickler.bound = {
+            "_ref": self._make_ref,
+            "_class": self._load_class,
+            "_kept": functools.partial(self._load_kept, resolved),
+        }
         try:
             return unpickler.load()
         except (CodecError, Unreachable):
@@ -120,9 +137,7 @@ class Packer:
 
     def pack(self, value: object, /) -> bytes:
         """Pickle a value without using a file."""
-        output = _Output()
-        _Pickler(output, False, None).run(value)
-        return b"".join(output.pieces)
+        return _pickled(value)
 
     def unpack(self, data: bytes, /) -> object:
         """Load the result of `pack`."""
@@ -137,6 +152,10 @@ class Packer:
         body = payload[0] if payload.__class__ is list else payload
         return [body] if type(body) is bytes else _parts(self._view(body) if type(body) is str else memoryview(body))
 
+    def _class_from(self, serial: int, pickled: bytes) -> object:
+        """Load a class. `serial` makes the cache miss for each new map, as the class may have changed in between."""
+        return self.load(pickled)
+
     def _load_kept(self, resolved: Container[str] | None, handle: str) -> Any:
         return self.load([handle]) if resolved is None or handle in resolved else Kept[Any](handle)
 
@@ -150,7 +169,9 @@ class Packer:
         sizes = [output.size, *map(len, output.buffers)]
         pieces: list[bytes | memoryview] = [struct.pack(f"<{len(sizes) + 1}Q", len(sizes), *sizes)]
         end = len(pieces[0])
-        for part, size in zip([output.pieces, *([buffer] for buffer in output.buffers)], sizes, strict=True):
+        parts = [output.pieces]
+        parts += ([buffer] for buffer in output.buffers)
+        for part, size in zip(parts, sizes, strict=True):
             pieces += [bytes(-end % _ALIGNMENT), *part]
             end += -end % _ALIGNMENT + size
         handle = f"{end}.{secrets.token_hex(12)}.{self.node}"
@@ -161,6 +182,20 @@ class Packer:
             self.files.remove(handle)
             raise CodecError(f"node {self.node} cannot store a value of {end} bytes: {error}") from error
         return handle
+
+
+def _pickled(value: object) -> bytes:
+    output = _Output()
+    _Pickler(output, False, None).run(value)
+    return b"".join(output.pieces)
+
+
+def _is_flat(value: Any) -> bool:
+    """Return whether a value is a small container of numbers and text, which needs no special pickler."""
+    kind = value.__class__
+    if kind not in (tuple, list, dict) or len(value) > _FLAT_MAX:
+        return False
+    return _SCALARS.issuperset(map(type, [*value, *value.values()] if kind is dict else value))
 
 
 def _parts(content: memoryview) -> list[memoryview]:
@@ -197,6 +232,7 @@ class _Pickler(ByValuePickler):
     def __init__(self, output: _Output, is_argument: bool, take_buffer: Callable[[Any], bool] | None) -> None:
         cast("Any", super()).__init__(output, protocol=5, buffer_callback=take_buffer)
         self.kept: list[Kept[Any]] = []
+        self.classes: Classes | None = None
         self._is_argument = is_argument
 
     def run(self, value: object) -> None:
@@ -208,22 +244,26 @@ class _Pickler(ByValuePickler):
             raise CodecError(f"a task's function, argument or result cannot be pickled: {error}") from error
 
     def reducer_override(self, obj: object) -> Any:
-        if obj is _ref or obj is _kept:
+        if obj is _ref or obj is _kept or obj is _class:
             return NotImplemented
+        if self.classes and isinstance(obj, type) and obj in self.classes:
+            return _class, self.classes[obj]
         if type(obj) is CodeType:
             return _load_code, (_dump_code(obj), obj.co_filename)
         if isinstance(obj, ActorRef):
             return _ref, (obj._type_name, obj._key, obj._node)
         if self._is_argument and obj.__class__ is Kept:
-            self.kept.append(cast("Kept[Any]", obj))
+            self.kept.append(cast("Any", obj))
             return _kept, (self.kept[-1]._handle,)
         if isinstance(obj, BaseException):
             with contextlib.suppress(CodecError):
                 return reduce_error(obj)
         if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
             refuse_detached(obj, Actor)
-        reduced: Any = reduce_table(obj) or cast("Any", super()).reducer_override(obj)
+        reduced: Any = reduce_table(obj) or reduce_cached(obj) or cast("Any", super()).reducer_override(obj)
         if isinstance(obj, type) and reduced is not NotImplemented and len(reduced) == 6:  # a class, by value
+            if self.classes is not None and len(pickled := _pickled(obj)) < FILE_BYTES:
+                return _class, self.classes.setdefault(obj, (next(_serials), pickled))
             _is_own.setdefault(obj, True)
             make, args, state, _, _, set_state = reduced
             return make, args, (set_state, state), None, None, _set_class_state
@@ -250,6 +290,11 @@ def _kept(handle: str) -> None:
     """Stands for a kept value in a pickle; `_Unpickler` substitutes the function that loads it."""
 
 
+def _class(serial: int, pickled: bytes) -> None:
+    """Stands for a separately pickled class; `_Unpickler` substitutes the function that loads it."""
+
+
+_serials = itertools.count(1 << 16)  # from here on, all have the same length in a pickle
 _is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
 """For each class that has travelled by value, whether this process defined it."""
 

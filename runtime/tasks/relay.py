@@ -52,7 +52,7 @@ class PlainPacking:
             raise NotAllowed(f"clients and limited nodes cannot set the options of {name_of(fn)}: give them to @task")
         return Job(name_of(fn), options, is_map=True, function=self.argument(unwrapped(fn)[1:])[0])
 
-    def argument(self, value: object) -> Argument:
+    def argument(self, value: object, classes: object = None) -> Argument:
         """Pack a value."""
         with self._lock:
             packed = self._codec.pack(value)
@@ -132,7 +132,8 @@ class Relay:
             value = load(payload) if type(payload) is bytes else payload
             args, kwargs = (value if job.spreads else [value], dict[str, Any]()) if job.is_map else value
             bound, keywords = load(job.function)
-            result, size, _, _ = self.packing.argument(await self._send(job.name, [*bound, *args], keywords | kwargs))
+            returned = await self._send(job.name, [*bound, *args], keywords | kwargs)
+            result, size, _, _ = self.packing.argument(returned, {})
         except Exception as error:
             span.failures += 1
             is_connection_lost = type(error) is Unreachable and not hasattr(error, "remote_traceback")

@@ -44,7 +44,8 @@ class TaskService:
         self._relay: Relay | None = None
         allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
         limits = config.task_slots, 0, config.task_memory, config.async_tasks
-        self._hello = Hello(*hardware(), *limits, allows_pickle, config.max_message_bytes)
+        machine, cores, memory = hardware()
+        self._hello = Hello(machine, cores, memory, *limits, allows_pickle, config.max_message_bytes)
         self.features = {} if trust.is_limited else {TASKS: self._hello.summary}
         calls.verbs["tasks.deliver"] = self._deliver
         fetchers[self] = None

@@ -85,13 +85,12 @@ class Transfers:
 
     async def upload(self, node: str, handle: str) -> None:
         """Copy a file to a node, one piece at a time, so that other messages pass between the pieces."""
-        try:
-            content = self._files.view(handle)
-        except OSError:
-            self._channels.send(node, "free", handle)
-            return
-        for offset in range(0, len(content), PIECE_BYTES):
-            self._channels.send(node, "piece", handle, offset, bytes(content[offset : offset + PIECE_BYTES]))
+        for offset in range(0, size_of(handle), PIECE_BYTES):
+            try:
+                self._channels.send(node, "piece", handle, offset, bytes(self._files.read(handle, offset, PIECE_BYTES)))
+            except OSError:
+                self._channels.send(node, "free", handle)
+                return
             if not await self._channels.flushed(node):
                 return
 

@@ -36,7 +36,7 @@ from .execution import (
 )
 from .files import Files
 from .functions import differs
-from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Payload
+from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
 from .packing import Packer
 
 RUNNING, INTERRUPTED = 0, 1
@@ -73,6 +73,7 @@ class WorkerMain:
         self._results: list[Payload] = []
         self._kept = self._reported = self._bytes = self._reported_bytes = 0
         self._since = 0.0
+        self._classes: Classes = {}
         self._is_calling = False
         self._function: tuple[Payload, Any] = None, None
 
@@ -100,6 +101,7 @@ class WorkerMain:
     def _run(self, order: Order, place: list[str] | None) -> None:
         """Run an order. `place` is the node's working directory and import path, if they have changed."""
         self._shared[RUNNING] = 0
+        self._classes.clear()
         if place is not None:
             with contextlib.suppress(OSError):
                 os.chdir(place[0])
@@ -160,7 +162,7 @@ class WorkerMain:
 
     def _dump(self, order: Order, result: object) -> Payload:
         self._is_calling = False
-        packed = dump_result(self._packer, order, result)
+        packed = dump_result(self._packer, order, result, self._classes)
         self._bytes += packed.size - PAYLOAD_BYTES
         if packed.file is not None or self._bytes > 2 * CHUNK_BYTES:
             with self._lock:

@@ -78,7 +78,7 @@ def test_submitters_are_served_in_turn() -> None:
     for _ in range(6):
         (ticket,) = slots.requests(0.0)
         slots.answered(ticket, 0.0, may_fetch_ahead=False)
-        slots.finish(*slots.starts(0.0), now=1.0)
+        slots.finish(next(slots.starts(0.0)), 1.0)
         served += ticket.offer.node
     assert served == "abcabc"
 
@@ -105,7 +105,7 @@ def test_a_second_chunk_is_requested_if_fetching_is_slow(fetch: float, requests:
     slots = slots_of(1, far=ONE)
     for _ in range(2):
         slots.answered(next(slots.requests(0.0)), fetch, may_fetch_ahead=True)
-        slots.finish(*slots.starts(0.0), now=0.05)
+        slots.finish(next(slots.starts(0.0)), 0.05)
     slots.answered(next(slots.requests(0.0)), fetch, may_fetch_ahead=True)
     assert len([*slots.starts(0.0), *slots.requests(0.0)]) == requests
 

@@ -13,7 +13,7 @@ import threading
 import types
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -99,6 +99,14 @@ async def test_arguments_and_globals_are_copied_at_submission(node: Node) -> Non
     assert (await node.submit(script["scale"], items), await first) == ([2, 2, 2], [1, 1])
 
 
+async def test_a_cached_function_travels_by_value(node: Node) -> None:
+    @cache
+    def fibonacci(n: int) -> int:
+        return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
+
+    assert await node.submit(fibonacci, 60) == 1_548_008_755_920
+
+
 async def test_a_class_by_value_returns_unchanged(tasks: Tasks) -> None:
     @dataclass
     class Point:
@@ -109,6 +117,7 @@ async def test_a_class_by_value_returns_unchanged(tasks: Tasks) -> None:
 
     method = Point.moved
     assert await tasks.submit(Point(1).moved) == Point(2)
+    assert await tasks.map(Point.moved, map(Point, range(50))) == list(map(Point, range(1, 51)))
     assert Point.moved is method
 
 
