@@ -137,6 +137,9 @@ class LimiterRules(Rules):
             wanted.limit, wanted.period, wanted.wanted[node] = values
         elif (window := self.windows.get(name)) is None:
             return
+        elif word == "rate":
+            window.limit, window.period = values
+            window.told_full.discard(node)
         elif word == "return":
             window.close_share(node, values[0], now)
         elif window.checkpoint is not None and values[0] == window.checkpoint.version:
@@ -251,6 +254,13 @@ class LimiterSeat(Seat):
             allowance.request = ["want", name, limit, period, min(max(waiting, 4 * allowance.size), share_max(limit))]
             self.give_back(name)
             self._request(allowance.request)
+
+    def set_rate(self, name: str, limit: int, period: float) -> None:
+        """Apply a new rate to the request that is waiting, if there is one."""
+        allowance = self.allowances[name]
+        if allowance.request is not None:
+            allowance.request, allowance.is_full = ["want", name, limit, period, allowance.request[-1]], False
+            self._request(["rate", name, limit, period])
 
     def give_back(self, name: str) -> None:
         """Close the open share, if there is one."""

@@ -144,7 +144,10 @@ class Limiter:
         entrance = limiters.entrances.get(self._name)
         if entrance is None:
             entrance = limiters.entrances[self._name] = Entrance(limiters, self._name)
-        entrance.limit, entrance.period = self._limit, self._period
+        if (entrance.limit, entrance.period) != (self._limit, self._period):
+            entrance.limit, entrance.period = self._limit, self._period
+            entrance.line.seat.set_rate(self._name, self._limit, self._period)
+            entrance.line.flush()
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
         if not await entrance.enter(end, timeout == 0):
             raise TimeoutError(f"{self._what} had no entry free within {timeout} s")

@@ -133,6 +133,8 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
                 reply = await self._shared.call(node, type(self._service), verb, run, self._cell.key, argument)
                 if reply is not None:
                     return reply
+            if all(member.id != node for member in self._shared.members):  # it has turned out to be limited
+                self._follow_view()
             await asyncio.sleep(RETRY)
 
 
@@ -243,7 +245,8 @@ class OwnedService(Service, Generic[S]):
         if run != self.peers.incarnation or not seat.receive(packet, monotonic()):
             return None
         line.changed()
-        if line.retry is not None:
+        # A leaving node retires its owners, and an immediate ask would keep activating them again.
+        if line.retry is not None and not self.host.is_leaving:
             self.host.loop.call_soon(line.resume)
         return seat.channel.packet(seat.epoch)  # carries the requests that the notices have caused
 

@@ -82,6 +82,8 @@ class Shared:
         """Use the parts of a new run of the node."""
         self.host, self.router, self.system, self.store = host, router, system, store
         self._services = {}
+        self._limited: set[str] = set()
+        """Members that announce the feature, but whose certificates have turned out to be limited."""
         host.shared, host.kinds.built_in_class = self, built_in_class
         host.kinds.pool_ref = partial(self.open, "pool_ref")
         system.verbs["shared"] = self._answer
@@ -104,7 +106,8 @@ class Shared:
     @property
     def members(self) -> list[Member]:
         """The members that can use shared objects: all except limited nodes and those of release 0.1."""
-        return [member for member in self.host.kinds.members.values() if SHARED in member.features]
+        members = self.host.kinds.members.values()
+        return [member for member in members if SHARED in member.features and member.id not in self._limited]
 
     def require_member(self, what: str) -> Member:
         """Return this node's member record. `what` names the object in use, for errors.
@@ -116,6 +119,8 @@ class Shared:
         node = self.host.node_id
         if self.router.stopped is not None:
             raise NodeStopped(f"{what}: {self.router.stopped}", certainty=NOT_SENT, node=node)
+        if asyncio.get_running_loop() is not self.host.loop:
+            raise RuntimeError(f"{what} was used outside the event loop of node {node}: use run_coroutine_threadsafe")
         me = self.host.kinds.members[node]
         if SHARED not in me.features:
             raise NotAllowed(
@@ -125,8 +130,17 @@ class Shared:
         return me
 
     async def call(self, node: str, service: type[Service], verb: str, *args: Any) -> Any:
-        """Run a verb of a service on a member, which may be this node; see `NodeCalls.call`."""
-        return await self.system.call(node, "shared", service.name, verb, *args)
+        """Run a verb of a service on a member, which may be this node; see `NodeCalls.call`.
+
+        Raises:
+            NotAllowed: If the reply comes from a limited node, which `members` omits from then on.
+        """
+        link = self.system.peers.link(node) if node != self.host.node_id and node in self.host.kinds.members else None
+        reply = await self.system.call(node, "shared", service.name, verb, *args)
+        if link is not None and link.identity is not None and link.identity.allow is not None:
+            self._limited.add(node)
+            raise NotAllowed(f"node {node} is limited, and may not take part in shared objects")
+        return reply
 
     async def _answer(self, service: str, verb: str, *args: Any) -> Any:
         run = self.service(load(SERVICES[service])).verbs.get(verb) if service in SERVICES else None
@@ -140,6 +154,7 @@ class Shared:
 
     def view_changed(self, view: View) -> None:
         """Pass a new view to the services."""
+        self._limited &= self.host.kinds.members.keys()
         for service in list(self._services.values()):
             service.view_changed(view)
 

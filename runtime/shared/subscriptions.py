@@ -14,7 +14,7 @@ import itertools
 import json
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast, get_type_hints
 
 from ringcast.errors import NOT_SENT, ActorStopped
 
@@ -207,7 +207,9 @@ class Subscriptions:
             cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method)
         elif not self._running(terms.topic, terms.method):
             of = find_class(terms.type_name) if terms.type_name is not None else None
-            topic = self._shared.open("topic", terms.topic, of or object, terms.keep, False)
+            topic = self._shared.open(
+                "topic", terms.topic, of or _annotated_type(cell, terms.method), terms.keep, False
+            )
             subscription = Subscription(cell, topic, terms, is_resumed=True)
             subscription.reminder = SUBSCRIPTION + text if isinstance(cell, DurableCell) else None
 
@@ -242,6 +244,15 @@ class Subscriptions:
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
             await cast("Lifecycle", cell.host.lifecycle).notes.write(state)
+
+
+def _annotated_type(cell: Cell, method: str) -> Any:
+    """Return the type of a handler's parameter. It stands in for a topic's type that has no importable name."""
+    try:
+        hints = get_type_hints(cell.kind.actor.messages[method].function)
+    except (NameError, TypeError):
+        return object
+    return next((hint for name, hint in hints.items() if name != "return" and isinstance(hint, type)), object)
 
 
 def _matches(terms: Terms, topic: str, method: str | None) -> bool:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, CodecError
+from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 
 from ...actors.actor import Actor
 from ...actors.messages import handler
@@ -27,8 +27,34 @@ from .topics import LiveInbox, LiveTopic, Topics
 HEARTBEAT = 1.0
 """Seconds after which an idle subscription gets an empty batch."""
 
+FRAMING_BYTES = 1024
+"""An allowance for what a batch adds to a single message."""
+
 BUFFER_MIN, BUFFER_MAX = 1000, 10_000
 """Bounds of the messages that a node holds for one subscription of a client."""
+
+
+class DoorInbox(LiveInbox[Any]):
+    """An inbox that is also bounded in bytes, because a client decides how fast it is read."""
+
+    def __init__(self, topic: LiveTopic[Any], buffer: int, bytes_max: int) -> None:
+        """Start unsubscribed."""
+        super().__init__(topic, buffer, "drop", needs_streams=True)
+        self._room_bytes = bytes_max
+
+    def put(self, messages: Sequence[bytes]) -> None:
+        """Add messages, and drop the oldest beyond either bound."""
+        self.packed.extend(messages)
+        self._room_bytes -= sum(map(len, messages))
+        while len(self.packed) > self.buffer or self._room_bytes < 0:
+            self.take()
+            self.missed += 1
+        self.arrived()
+
+    def take(self) -> bytes:
+        """Remove and return the oldest message."""
+        self._room_bytes += len(self.packed[0])
+        return self.packed.popleft()
 
 
 class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
@@ -39,6 +65,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
         self._shared, self._cell = shared_of(self), cell_of(self)
         self._name: str = self.context.key[0]
         self._seal = self._shared.router.routes.incoming.seals.seal
+        self._config = self._shared.system.peers.config
         self._confirmed = 0
         self._changed = Signal()
 
@@ -58,6 +85,8 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
             try:
                 if await shared.call(member.id, Topics, "exposes", self._name):
                     return member.id
+            except NotAllowed:
+                continue
             except CallError as error:
                 unanswered, error.certainty = error, NOT_SENT
         if unanswered is not None:
@@ -86,7 +115,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
         """
         topic, buffer = self._topic, min(max(int(buffer), BUFFER_MIN), BUFFER_MAX)
         if isinstance(topic, LiveTopic) and cursor is None:
-            batches = self._live(LiveInbox(topic, buffer, "drop", needs_streams=True))
+            batches = self._live(DoorInbox(topic, buffer, self._config.client_unsent_bytes))
         else:
             batches = self._kept(topic.subscribe(cursor=cursor))
         async with contextlib.aclosing(batches):
@@ -95,7 +124,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
                 if self._cell.retiring is not None:
                     return
 
-    async def _live(self, inbox: LiveInbox[Any]) -> AsyncGenerator[list[Any], None]:
+    async def _live(self, inbox: DoorInbox) -> AsyncGenerator[list[Any], None]:
         async with inbox:
             told, missed = dict(inbox.hub.positions), 0
             yield [told, inbox.hub.publishing]
@@ -110,14 +139,16 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
                 newly_missed, missed = inbox.missed - missed, inbox.missed
                 yield [messages, newly_missed, changed, 0]
 
-    def _resealed(self, inbox: LiveInbox[Any]) -> list[bytes]:
+    def _resealed(self, inbox: DoorInbox) -> list[bytes]:
         """Take a batch and pack it anew, because members' messages may hold pickles and tracebacks."""
         messages: list[bytes] = []
         size = 0
-        while inbox.packed and size < BATCH_BYTES:
-            packed = inbox.packed.popleft()
+        while inbox.packed and (not size or size + len(inbox.packed[0]) < BATCH_BYTES):
+            packed = inbox.take()
             size += len(packed) + OVERHEAD_BYTES
             try:
+                if len(packed) + FRAMING_BYTES > self._config.client_max_message_bytes:
+                    raise CodecError(f"{len(packed)} bytes are too many for NodeConfig(client_max_message_bytes=…)")
                 message = self._cell.host.codec.unpack(packed)
                 if not isinstance(message, inbox.topic._classes):
                     raise inbox.topic._wrong_type(message)

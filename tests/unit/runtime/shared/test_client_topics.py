@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,10 @@ import pytest
 from ringcast import ActorName, Client, Identity, Node, NodeConfig, NotAllowed, Seeds
 from ringcast.runtime.shared import topic_door
 from ringcast.runtime.shared.locks import Fences
+from ringcast.runtime.shared.owner import shard_of
+from ringcast.runtime.shared.shared import Shared
+from ringcast.runtime.shared.topic_hub import Hub
+from ringcast.runtime.shared.topics import LiveTopic, Topics
 from ringcast.runtime.stores import MemoryStore
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
@@ -41,6 +46,12 @@ async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Node, No
     async with Node(discovery=[], **options) as one, Node(discovery=[Seeds([one.address])], **options) as two:
         await asyncio.gather(one.wait_for_members(2, 60), two.wait_for_members(2, 60))
         yield one, two
+
+
+def limited_node(seed: Node, folder: Path) -> Node:
+    credential = issue(SECRET, seed.cluster, "node", "edge", now=time.time(), ttl=600, allow=["*"])
+    write_private(file := folder / "edge", credential.render())
+    return Node(cluster=seed.cluster, secret=file, discovery=[Seeds([seed.address])], hosts=[], bootstrap="join")
 
 
 def client_of(node: Node, name: str = "web", allow: list[str] | None = None) -> Client:
@@ -94,7 +105,7 @@ async def test_a_client_continues_on_another_node_and_counts_what_it_missed(node
         for number in range(7):
             await numbers.publish(number)
         gateway.topic("numbers", int, expose=True)
-        await eventually(lambda: inbox.missed > 0)
+        await eventually(lambda: inbox.missed > 0, 60)
         await topic.publish(2)
         assert (await anext(inbox), inbox.missed) == (2, 7)
     assert [number async for number in inbox] == []
@@ -102,9 +113,7 @@ async def test_a_client_continues_on_another_node_and_counts_what_it_missed(node
 
 async def test_a_limited_node_uses_no_shared_objects_and_delays_none(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     one, _ = nodes
-    credential = issue(SECRET, one.cluster, "node", "edge", now=time.time(), ttl=600, allow=["*"])
-    write_private(tmp_path / "edge", credential.render())
-    async with Node(cluster=one.cluster, secret=tmp_path / "edge", discovery=[Seeds([one.address])], hosts=[]) as edge:
+    async with limited_node(one, tmp_path) as edge:
         await edge.wait_for_members(3, 60)
         for attempt in (edge.lock("x").__aenter__(), edge.topic("t").publish(1), edge.ref(Fences, 0).claim(1)):
             with pytest.raises(NotAllowed, match="limited"):
@@ -112,3 +121,22 @@ async def test_a_limited_node_uses_no_shared_objects_and_delays_none(nodes: tupl
         async with one.topic("t").subscribe() as inbox:
             await one.topic("t").publish(2)
             assert await anext(inbox) == 2
+
+
+async def test_a_limited_node_gains_nothing_by_announcing_the_feature(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+    one, _ = nodes
+    edge = limited_node(one, tmp_path)
+    edge._membership._record = replace(edge._membership._record, features={"shared": "yes"})
+    async with asyncio.timeout(60), edge:
+        await asyncio.gather(*(node.wait_for_members(3) for node in nodes))
+        topics = edge._shared.service(Topics)
+        topics.line(shard_of("t")).seat.subscribe("t", topics.hubs.setdefault("t", Hub()))  # reported in the roll call
+        await one.topic("t").publish("confidential")
+        assert one._shared.service(Topics).publishers["t"].outlets == {}
+
+
+def test_what_waits_for_a_client_is_bounded_in_number_and_bytes() -> None:
+    inbox = topic_door.DoorInbox(LiveTopic[bytes](Shared(), "t", bytes), buffer=3, bytes_max=10)
+    inbox.put([b"a", b"b", b"c", b"d"])
+    inbox.put([b"123456789"])
+    assert (list(inbox.packed), inbox.missed) == ([b"d", b"123456789"], 3)

@@ -202,3 +202,4 @@ async def test_what_a_lost_owner_has_used_still_counts() -> None:
         assert await owner.run(lambda node: use(node, 40)) == 40
         await c.kill(owner)
         assert 50 <= await other.run(lambda node: use(node, 100)) <= 60
+        await other.run(lambda node: node.limiter("x", 200, 3600.0, timeout=0).__aenter__())  # the latest rate counts

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, NewType, TypedDict
 
 import pytest
 
-from ringcast import Actor, CodecError, DurableActor, Inbox, MailboxFull, Node, NodeConfig, props
+from ringcast import Actor, CodecError, DurableActor, Inbox, MailboxFull, Node, NodeConfig, Unreachable, props
 from ringcast.runtime.shared import topic_publisher, topics
 from ringcast.runtime.shared.owner import shard_of
 from ringcast.testing import ClusterNode, cluster, simulated
@@ -122,6 +122,22 @@ async def test_faults_lose_only_what_is_counted(monkeypatch: pytest.MonkeyPatch)
         assert await read(two, inbox, 1) == [6]
 
 
+@simulated
+async def test_a_publish_that_waits_for_the_lease_fails_when_its_node_is_declared_lost() -> None:
+    async def attempt(node: Node) -> None:
+        gate = node._parts.gate
+        gate.shut()
+        publishing = asyncio.create_task(node.topic("t").publish(1))
+        await asyncio.sleep(0.01)
+        node._parts.lease_watch.fenced()
+        gate.passed()
+        with pytest.raises(Unreachable):
+            await asyncio.wait_for(publishing, 10)
+
+    async with cluster(1) as c:
+        await c.node(0).run(attempt)
+
+
 class Row(TypedDict):
     a: int
 
@@ -162,7 +178,7 @@ class Listener(Actor, idle_after=0.5, mailbox=2):
         self.numbers: list[int] = []
 
     async def listen(self) -> None:
-        await self.context.subscribe(self.context.topic("t", int), self.on_number)
+        await self.context.subscribe(self.context.topic("t", int | None), self.on_number)
 
     async def quit(self) -> None:
         await self.context.unsubscribe(self.context.topic("t", int))
@@ -257,3 +273,20 @@ async def test_a_durable_actor_subscribes_and_publishes_as_part_of_its_turn() ->
         await archive.do("listen")
         await archive.do("delete")
         assert await heard_after(6) == []
+
+
+class Farewell(Listener):
+    async def on_stop(self, reason: str) -> None:
+        for number in range(3):
+            async with self.context.lock("x"), self.context.limiter("x", 1, 0.7):
+                await self.context.topic("t", int).publish(number)
+
+
+@simulated
+async def test_the_last_node_serves_its_stopping_actors_and_leaves_without_delay() -> None:
+    async with cluster(1, config=NodeConfig(drain_timeout=100)) as c:
+        reading = asyncio.ensure_future(read(c.node(0), await subscribe(c.node(0)), 3))
+        await c.ref(Farewell, 1).listen()
+        async with asyncio.timeout(10):
+            await c.leave(0)
+        assert await reading == [0, 1, 2]

@@ -1,0 +1,73 @@
+"""Locks, limiters and topics keep their promises under faults, and the stories notice when they do not."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ringcast.runtime.shared import lock_rules
+from ringcast.runtime.shared.limiter_rules import LimiterSeat
+from ringcast.runtime.shared.locks import Hold
+from ringcast.runtime.simulation import Simulation
+
+from .roll_call_stories import tell_limiters, tell_locks
+from .shared_stories import shared
+
+
+def tell_all(tell: Callable[[int], object], count: int) -> None:
+    for seed in range(count):
+        try:
+            tell(seed)
+        except AssertionError as error:
+            error.add_note(f"seed {seed}")
+            raise
+
+
+def on_nodes(seed: int) -> None:
+    Simulation(seed).run(shared)
+
+
+@pytest.mark.parametrize("count", [20, pytest.param(300, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("tell", [tell_locks, tell_limiters])
+def test_the_cores(tell: Callable[[int], None], count: int) -> None:
+    tell_all(tell, count)
+
+
+def test_fences_keep_growing_when_the_count_of_a_claim_runs_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lock_rules, "COUNT_BITS", 2)
+    rules, seat, fences = lock_rules.LockRules(1 << 32), lock_rules.LockSeat(), list[int]()
+    rules.set_members({"a": 1}, 0.0)
+    rules.answered("a", 1, seat.answer(rules.epoch, 0.0) or [], 0.0)
+    for _ in range(5):
+        ticket = seat.take("x", 1, False, False, lambda: None)
+        rules.receive("a", 1, seat.channel.packet(seat.epoch), 0.0)
+        seat.receive(rules.channels["a"].packet(rules.epoch), 0.0)
+        fences.append(ticket.fence)
+        seat.release(ticket)
+    assert fences == [0b101, 0b110, 0b111, 0b1001, 0b1010]
+
+
+@pytest.mark.slow
+def test_real_nodes() -> None:
+    tell_all(on_nodes, 4)
+
+
+@pytest.mark.parametrize(
+    ("tell", "cls", "method", "result", "found"),
+    [
+        (tell_locks, lock_rules.LockSeat, "_report", [0, []], "overlap|lower fence"),
+        (tell_limiters, LimiterSeat, "_report", [{}, []], "over limit|nobody enters"),
+        pytest.param(on_nodes, Hold, "lose", None, "overlap", marks=pytest.mark.slow),
+    ],
+)
+def test_a_planted_bug_is_found(
+    tell: Callable[[int], None], cls: type, method: str, result: Any, found: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def planted(*args: object) -> Any:
+        return result
+
+    monkeypatch.setattr(cls, method, planted)
+    with pytest.raises(AssertionError, match=found):
+        tell_all(tell, 60)
