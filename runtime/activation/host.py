@@ -27,6 +27,7 @@ from ...actors.actor import Actor
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import current_turn
 from ...discovery.lease_gate import Gate
+from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
@@ -611,10 +612,13 @@ class Host:
         If no other member can take over, an actor first handles its queued messages, including new local calls.
         """
         is_awaited = False
+        has_users = any(kind.cells and kind.group != BUILT_IN for kind in self.kinds.by_name.values())
 
         def may_retire(cell: Cell) -> bool:
             nonlocal is_awaited
             if cell.is_going or self.lifecycle.stops_with_its_parent(cell):
+                return False
+            if has_users and cell.kind.group == BUILT_IN:  # the last turns may need their locks and topics
                 return False
             if cell.queue and not self.lifecycle.has_successors():
                 if cell.pause is None:

@@ -123,6 +123,9 @@ class LeaseWatch:
 
     def fenced(self) -> None:
         """Discard the waiters of a fenced node. Later waiters wait for the lease that it gets on rejoining."""
+        for one in self._waiting:
+            if isinstance(one, _FutureWaiter):  # a caller of `permit` may be no turn, and so is not cancelled
+                one.give_up()
         self._waiting.clear()
         self._closed()
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from ringcast.runtime.simulation import Simulation
 
-from . import core_stories, moved_stories, task_stories, twin_stories
+from . import core_stories, moved_stories, roll_call_stories, task_stories, twin_stories
 from .stories import STORIES, story_of
 
 CORE_STORIES = {
@@ -28,6 +28,8 @@ CORE_STORIES = {
     "moved": moved_stories.tell,
     "tasks": task_stories.tell,
     "twins": twin_stories.tell,
+    "locks": roll_call_stories.tell_locks,
+    "limiters": roll_call_stories.tell_limiters,
 }
 """The stories that set up their own world, by name."""
 

@@ -15,6 +15,7 @@ from .desk import Desk
 from .faults import CROWDS, DURABLE_FAULTS, FAULTS, GOOD, UP_MAX, Fate
 from .journals import Treasury
 from .ledger import Counter
+from .shared_stories import shared
 from .tree_stories import trees
 
 SIZES = (1, 2, 2, 2, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7)
@@ -197,6 +198,7 @@ STORIES = {
     "trees": trees,
     "durable": durable,
     "data": data,
+    "shared": shared,
 }
 """By name."""
 
