@@ -8,9 +8,12 @@ Import this module lazily: cloudpickle is slow to import.
 
 from __future__ import annotations
 
+import functools
 import io
+import operator
 import pickle
 import sys
+from collections.abc import Callable
 from types import FunctionType
 from typing import Any, cast
 
@@ -50,7 +53,49 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
                     return reduce(obj)
                 except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy
                     return reduce(_with_string_annotations(obj))
-        return reduce(obj)
+        reduced = reduce(obj)
+        if isinstance(obj, type) and reduced is not NotImplemented and hasattr(obj, "__struct_config__"):
+            return _with_struct_fields(obj, reduced)
+        return reduced
+
+
+_STRUCT_OPTIONS = (
+    *("frozen", "eq", "order", "dict", "weakref", "repr_omit_defaults"),
+    *("array_like", "omit_defaults", "forbid_unknown_fields", "tag", "tag_field"),
+)
+
+
+def _with_struct_fields(cls: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Correct the reduction of a msgspec Struct class.
+
+    cloudpickle creates an empty class and then fills it in, but a Struct's fields are fixed when it is created.
+    """
+    msgspec: Any = sys.modules["msgspec"]
+    make, (metaclass, name, bases, body, *tracking), (attributes, slots), *rest = reduced
+    fields = cls.__struct_fields__
+    body = {**body, "__annotations__": dict.fromkeys(fields, Any)}
+    for field, default in zip(reversed(fields), reversed(cls.__struct_defaults__), strict=False):
+        if default.__class__ is msgspec._core.Factory:
+            body[field] = _Call(functools.partial(msgspec.field, default_factory=default.factory))
+        elif default is not msgspec.NODEFAULT:
+            body[field] = default
+    if "__post_init__" in attributes:  # looked up at creation, when the method, which may use the class, cannot exist
+        body["__post_init__"] = operator.methodcaller("__post_init__")
+    options = {option: getattr(cls.__struct_config__, option) for option in _STRUCT_OPTIONS}
+    options["rename"] = dict(zip(fields, cls.__struct_encode_fields__, strict=True))
+    options["kw_only"] = len(cls.__match_args__) < len(fields)
+    kept = {key: it for key, it in attributes.items() if key not in fields and not key.startswith("__msgspec")}
+    return make, (functools.partial(metaclass, **options), name, bases, body, *tracking), (kept, slots), *rest
+
+
+class _Call:
+    """Unpickles as the result of a call."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function = function
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._function, ()
 
 
 def dumps(value: object) -> bytes:

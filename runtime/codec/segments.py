@@ -23,7 +23,7 @@ def as_one_buffer(segments: Sequence[bytes | memoryview]) -> list[memoryview]:
     """Return views of `segments` that `lengths_of` and `joined` treat as one buffer."""
     first = _First(segments[0])
     first.following = len(segments) - 1
-    return [memoryview(first), *map(memoryview, segments[1:])]
+    return [memoryview(first), *(memoryview(segment) for segment in segments[1:])]
 
 
 def lengths_of(parts: Sequence[memoryview]) -> list[int]:

@@ -11,7 +11,7 @@ from ringcast.runtime.codec.scripts import script_class
 from tests.unit.runtime.codec.test_codec import ROOT, make_codec
 
 SCRIPT = """
-import dataclasses, enum, sys
+import dataclasses, enum, msgspec
 from ringcast.runtime.codec.codec import Codec
 
 class Size(enum.Enum):
@@ -21,8 +21,18 @@ class Size(enum.Enum):
 class Tree:
     inner: object
 
+class Base(msgspec.Struct, order=True):
+    name: str
+
+class Line(Base):
+    count: int = 1
+    tags: list = []
+    def __post_init__(self):
+        self.name = self.name.upper()
+
 class Job:
     def run(self):
+        assert Line("a") == Line("A", 1, []) < Line("b")
         return Result()
 
 class Result:
@@ -35,7 +45,7 @@ def main():
     plain = Codec(allow_pickle=False, ref_type=Codec, ref_to_wire=list, ref_from_wire=list)
     assert plain.copy(Tree(1)) == Tree(1)
     codec = Codec(allow_pickle=True, ref_type=Codec, ref_to_wire=list, ref_from_wire=list).with_scripts()
-    records = [Tree([Tree(Size.LARGE), bytearray(1)]), *[Size.LARGE] * 50]
+    records = [Tree([Tree(Size.LARGE), bytearray(1)]), Line("tea", 2), *[Size.LARGE] * 50]
     if __name__ == "__main__":
         assert codec.pack(records) == codec.pack(records)
         assert codec.pack(records).count(b"definition") < 6
