@@ -141,7 +141,7 @@ async def test_retries_timeouts_and_needs() -> None:
         assert await seconds_of(node.tasks(slots=2).map(nap, [1, 1])) == 2
         assert await seconds_of(node.tasks(memory=60).map(nap, [1, 1])) == 2
         assert await seconds_of(node.map(wait, [1] * 10)) == 2
-        for function in (nap, wait):
+        for function in (nap, wait, work.wait_twice):
             with pytest.raises(CallTimeout):
                 await node.tasks(timeout=1).submit(function, 5)
         async with node._parts.tasks.reserve(1) as reserved:

@@ -20,6 +20,9 @@ from tests.unit.runtime.tasks import work
 def pool() -> Iterator[Executor]:
     with Executor(cluster=new_cluster(), discovery=[], config=NodeConfig(task_slots=1), retries=1) as executor:
         yield executor
+        last = executor.submit(work.add, 1)
+        executor.shutdown(wait=False)
+    assert last.result(0) == 2
     assert not executor.node.ready
 
 

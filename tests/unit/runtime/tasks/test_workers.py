@@ -189,7 +189,10 @@ async def test_a_killed_worker_or_fork_server_loses_no_task(
 
 
 async def test_a_long_task_holds_up_nothing_else_in_its_chunk(node: Node, tmp_path: Path) -> None:
-    async with node.map(work.hold, [tmp_path if n == 300 else None for n in range(600)], ordered=False) as results:
+    def hold_one(number: int) -> int:
+        return work.hold(tmp_path) if number == 300 else number
+
+    async with node.map(hold_one, range(600), ordered=False) as results:
         for _ in range(599):
             await anext(results)
         (tmp_path / "go").touch()

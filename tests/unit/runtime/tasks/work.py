@@ -66,6 +66,13 @@ async def wait(tag: Any, seconds: float) -> Any:
     return tag
 
 
+async def wait_twice(seconds: float) -> None:
+    try:
+        await asyncio.sleep(seconds)
+    finally:
+        await asyncio.Event().wait()
+
+
 def hold(folder: Path | None, *, is_stubborn: bool = False) -> int:
     """Create `begun` in the folder, and wait for `go`."""
     while folder is not None and not (folder / "go").exists():
