@@ -485,7 +485,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         return self._kinds.members[await self._spawner.locate(target)]
 
     def _task_dispatcher(self) -> Dispatcher:
-        self._require_running("tasks")
+        if self._state not in ("running", "leaving"):  # no check of the loop: executors are for other threads
+            self._refuse("tasks")
         return self._parts.tasks.dispatcher()
 
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
