@@ -44,7 +44,7 @@ class Method:
     is_static: bool
 
 
-def method_of(name: str, value: object) -> Method | None:
+def method_of(name: str, value: Any) -> Method | None:
     """Return the handler that a class attribute provides, or None if it provides none."""
     layers = _layers(name, value)
     inner = next(filter(_is_async, layers), None)
@@ -128,7 +128,8 @@ def _wrapped_by(name: str, layer: object) -> object:
         return wrapper.func
     if issubclass(kind, _STATIC):
         return wrapper.__func__
-    if inspect.getattr_static(layer, "__wrapped__", None) is not None:
+    look_up = getattr if _binds(layer) else inspect.getattr_static
+    if look_up(layer, "__wrapped__", None) is not None:
         return wrapper.__wrapped__
     if _is_async(layer):
         return None

@@ -9,6 +9,7 @@ Events go through the application's structlog configuration if there is one, and
 from __future__ import annotations
 
 import contextlib
+import importlib
 import sys
 import time
 from collections.abc import Callable
@@ -141,8 +142,7 @@ def before_first(configure: Callable[[], None]) -> None:
 
 def load() -> None:
     """Import structlog and run any pending configuration."""
-    import structlog  # noqa: F401 (it is in `sys.modules` from here on)
-
+    importlib.import_module("structlog")
     with _configuring:
         while _waiting:
             _waiting.pop()()

@@ -120,7 +120,7 @@ class Client(TopicAccess, TaskMethods):
             ref_from_wire=lambda parts: self._kinds.ref_by_name(*parts),
             actor_type=Actor,
         )
-        self._kinds = _Kinds(me, router)
+        self._kinds: _Kinds = _Kinds(me, router)
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = Host(me, router, self._kinds, self._make_codec(), self.dead_letters)

@@ -32,8 +32,9 @@ class StderrLogger:
     def msg(self, line: str) -> None:
         """Write one line."""
         stream = sys.stderr
+        is_own = stream is sys.__stderr__ and os.name == "posix"
         with self._lock, contextlib.suppress(OSError, ValueError, AttributeError):  # broken, closed, or None
-            if stream is sys.__stderr__ and os.name == "posix":
+            if is_own:
                 self._write(stream.fileno(), f"{line}\n".encode(stream.encoding, "backslashreplace"))
             else:
                 stream.write(f"{line}\n")

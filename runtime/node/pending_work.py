@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 from collections.abc import Generator, Iterator
@@ -17,6 +18,7 @@ NAMES_MAX = 5
 @contextlib.contextmanager
 def reporting_pending_work(host: Host, seconds: float, *, is_interrupted: bool) -> Generator[None]:
     """Log the running handlers periodically while the block runs; as warnings if the program was interrupted."""
+    timer: asyncio.TimerHandle
 
     def report() -> None:
         nonlocal timer
