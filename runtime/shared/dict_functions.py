@@ -45,7 +45,7 @@ def pack_functions(
 
         packages = {name_of(one).partition(":")[0].partition(".")[0] for one in (form.of, *sent) if with_modules}
         with by_value([module for package in packages for module in own_modules(package)]):
-            pickled = codec.pack(SimpleNamespace(of=form.of, functions=sent))
+            pickled = codec.with_scripts(own=with_modules).pack(SimpleNamespace(of=form.of, functions=sent))
     names = [None if fn is None else name_of(fn) if unwrapped(fn)[0] is fn else "a partial" for fn in sent]
     of = getattr(form.of, "__origin__", form.of)
     return [form.what, form.schema, pickled, wire_name(of) if isinstance(of, type) else "builtins:object", names]

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import uuid
+from collections import Counter
+from collections.abc import Collection
 from typing import Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, RingcastError
 
 from ...actors.actor import Actor, actor_type
-from ...actors.placement import Local, Near, Placement, Ring, check_on
+from ...actors.placement import LeastLoaded, Local, Near, Placement, Ring, check_on
 from ...actors.pools import LeastBusy, RoundRobin
 from ...actors.props import Props, props
 from ...actors.ref import POOL, ActorRef
@@ -63,9 +65,25 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
                 raise CallError(
                     f"the pool of {name} cannot start actors: its node {kind.why_not_here}", certainty=NOT_SENT
                 )
-            made: Any = await self.context.spawn(Props(kind.actor.cls, args, kwargs), str(number), on=self._on)
+            on = await self._spread(name) if isinstance(self._on, LeastLoaded) else self._on
+            made: Any = await self.context.spawn(Props(kind.actor.cls, args, kwargs), str(number), on=on)
             self._actors[number] = made
         self._size = size
+
+    async def _spread(self, class_name: str) -> Placement:
+        """Choose among the nodes with the fewest of this pool's actors.
+
+        `LeastLoaded` alone would put the whole pool on one node if another has a few more idle actors.
+        """
+        shared, kinds = self._shared, self._shared.host.kinds
+        hosts = {member.id for member in shared.members}.intersection(kinds.hosts(kinds.named(class_name)))
+        locations = shared.router.routes.locations
+        counts = Counter(locations.of(class_name, actor._key, actor._node or "") for actor in self._actors.values())
+        fewest = min((counts[node] for node in hosts), default=0)
+        nodes = sorted(node for node in hosts if counts[node] == fewest)
+        loads = await asyncio.gather(*(shared.system.call(node, "load") for node in nodes), return_exceptions=True)
+        known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
+        return (known and _on_one_of(shared, class_name, [min(known)[1]])) or self._on
 
     async def roster(self) -> list[Any]:
         """Return the argument of `Balancer.follow`, after replacing any actor that was stopped."""
@@ -119,7 +137,8 @@ async def start_pool(
     is_local = isinstance(on, Local) or (kind.actor.by_value and kind.group is None)
     spec = [kind.name, None if is_local else host.kinds.blob(kind.name), actors.args, actors.kwargs]
     described = props(PoolSupervisor, spec, placement_to_wire(on), least, most, isinstance(route, RoundRobin))
-    where = Local() if is_local else _near_class(shared, kind.name, path)
+    able = {member.id for member in shared.members}  # the supervisor needs its actors' class
+    where = Local() if is_local else _on_one_of(shared, kind.name, able) or Local()
     supervisor: ActorRef = await host.lifecycle.spawn(described, path, PERMANENT, where, None)
     shared.service(Pools).balancers.pop(supervisor._key, None)  # it may be that of a stopped pool of this name
     pool = pool_ref(shared, supervisor._key, supervisor._node)
@@ -147,10 +166,13 @@ def _path(class_name: str, name: str) -> str:
     return path
 
 
-def _near_class(shared: Shared, class_name: str, path: str) -> Placement:
-    """Place a supervisor on a member that has its actors' class: near a keyed actor that is never activated."""
-    kinds, able = shared.host.kinds, {member.id for member in shared.members}
-    for attempt in range(64):
-        if kinds.owner_or_none(kinds.named(class_name), (path, attempt)) in able:
-            return Near(kinds.ref_by_name(class_name, (path, attempt), None))
-    return Local()
+def _on_one_of(shared: Shared, class_name: str, nodes: Collection[str]) -> Near | None:
+    """Return a placement on one of these nodes that hosts a class, and on another host if that node is lost.
+
+    It is near a keyed actor of the class, which is never activated. Nodes of release 0.1 understand that, too.
+    """
+    kinds, salt = shared.host.kinds, uuid.uuid4().hex[:8]
+    for attempt in range(32 * len(kinds.members)):
+        if kinds.owner_or_none(kinds.named(class_name), (salt, attempt)) in nodes:
+            return Near(kinds.ref_by_name(class_name, (salt, attempt), None))
+    return None

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -44,8 +46,29 @@ async def test_functions_reach_a_node_that_lacks_their_module(tmp_path: Path, mo
     module = importlib.import_module("only_here_scores")
     async with consumers(f"sqlite:///{tmp_path}/state.db", 1) as members:
         scores: Any = members.node.dict("scores", module.Score)
+        # The seed node, which has no discovery, may use the store although the other member was there first.
+        await scores.get(await members.owned_by(next(iter(members.processes)), lambda key: scores._locate(key)[0]))
         results = await asyncio.gather(*(scores.update(key, module.add, key) for key in range(30)))
         assert results == [module.Score(key) for key in range(30)]
         assert await scores.reduce(module.points, sum) == await scores.reduce(module.points, sum, workers=True) == 435
         code = pack_functions(members.node._shared, scores._format, [module.points, sum], with_modules=False)
         assert len(members.node._host.codec.pack(code)) < 900, "reduce sends less than 1 KiB to a part"
+
+
+SCRIPT = """
+import sys, ringcast
+from benchmarks.compute._consumers import consumers
+
+async def main():
+    async with consumers(sys.argv[1], 1) as members:
+        for key in range(30):
+            assert await members.node.dict("scores", Score).update(key, add, 2) == Score(2)
+
+ringcast.run(main())
+"""
+
+
+def test_functions_and_classes_of_a_script_reach_a_node_that_does_not_run_it(tmp_path: Path) -> None:
+    root, script = Path(__file__).parents[2], tmp_path / "scores.py"
+    script.write_text(f"import sys; sys.path.append({str(root)!r}){MODULE}{SCRIPT}")
+    subprocess.run([sys.executable, script, f"sqlite:///{tmp_path}/state.db"], cwd=root, check=True, timeout=120)

@@ -132,6 +132,8 @@ async def test_only_calls_under_way_on_a_killed_node_fail(victim: int) -> None:
             await c.leave(number)
             await c.start(number, hosts=[__name__])
         await c.settled()
+        for _ in range(8):  # other actors must not keep the pool from spreading
+            await c.node(1).spawn(props(Worker), on=Local())
         pool = await c.node(0).pool(props(Worker, 5))
         assert await c.ref(Worker, "other").relay(pool) == [0, 5]
         calls = asyncio.gather(*(pool.work(0.1) for _ in range(30)), return_exceptions=True)
