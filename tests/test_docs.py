@@ -117,7 +117,17 @@ class Session:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "page", ["README.md", "docs/tutorial.md", "docs/values.md", "docs/locks.md", "docs/topics.md", "docs/tasks.md"]
+    "page",
+    [
+        "README.md",
+        "docs/tutorial.md",
+        "docs/values.md",
+        "docs/locks.md",
+        "docs/topics.md",
+        "docs/queues.md",
+        "docs/dicts.md",
+        "docs/tasks.md",
+    ],
 )
 def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Path) -> None:
     programs: dict[str, str] = {}

@@ -200,7 +200,8 @@ class NodeStore:
             return
 
         def user() -> StoreUser:
-            return describe().for_rows_of(name, is_store_named=self._is_named)
+            members = frozenset(self._host.kinds.members)
+            return describe().for_rows_of(name, is_store_named=self._is_named, members=members)
 
         use = self._uses[name] = await begin_use(store, user)
         if use is not None:

@@ -20,7 +20,7 @@ import socket
 import sys
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict, field, replace
 from typing import Any
 
 from ringcast.errors import ConfigError
@@ -66,6 +66,7 @@ class StoreUser:
         is_store_named: Whether the store was configured, rather than the default.
         is_secret_named: Whether the secret was configured. A generated secret differs in each container.
         life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
+        members: The ids in the node's current view. They are not stored.
     """
 
     node: str
@@ -82,24 +83,27 @@ class StoreUser:
     is_store_named: bool = False
     is_secret_named: bool = True
     life: str = ""
+    members: frozenset[str] = field(default=frozenset(), compare=False)
 
     def packed(self) -> bytes:
         """Encode the description as JSON."""
-        return json.dumps(asdict(self), ensure_ascii=False).encode("utf-8", "surrogatepass")
+        fields = asdict(self)
+        del fields["members"]
+        return json.dumps(fields, ensure_ascii=False).encode("utf-8", "surrogatepass")
 
     @classmethod
     def unpacked(cls, data: bytes) -> StoreUser:
         """Decode a description; return a placeholder if it is malformed or in an unknown format."""
         try:
             fields: dict[str, Any] = json.loads(data)
-            fields["tags"] = tuple(fields["tags"])
+            fields["tags"], fields["members"] = tuple(fields["tags"]), frozenset[str]()
             return cls(**{name: fields[name] for name in cls.__slots__})
         except (ValueError, KeyError, TypeError):
             return cls("?", "?", (), NOBODY)
 
-    def for_rows_of(self, actor: str, *, is_store_named: bool) -> StoreUser:
+    def for_rows_of(self, actor: str, *, is_store_named: bool, members: frozenset[str] = frozenset()) -> StoreUser:
         """Return the description for the rows of one durable class."""
-        return replace(self, actor=actor[:_ACTOR_CHARACTERS], is_store_named=is_store_named)
+        return replace(self, actor=actor[:_ACTOR_CHARACTERS], is_store_named=is_store_named, members=members)
 
     def may_join(self, other: StoreUser) -> bool:
         """Return whether this node is or can become a member of the other's cluster, and so may share its store.
@@ -111,7 +115,7 @@ class StoreUser:
             mine and mine == theirs for mine, theirs in ((self.group, other.group), (self.process, other.process))
         ):
             return True
-        if self._is_like(other):
+        if (other.node in self.members and other.cluster == self.cluster) or self._is_like(other):
             return True
         if self.looks == NOBODY or self.cluster != other.cluster or not set(self.tags) & set(other.tags):
             return False
