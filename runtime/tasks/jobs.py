@@ -107,6 +107,7 @@ class Job:
     variants: dict[tuple[str, ...], Any] = field(default_factory=dict[tuple[str, ...], Any])
     demand: Demand | None = None
     least: int = 1
+    finished: int = 0
     seconds: float | None = None
     task_bytes: int = PAYLOAD_BYTES
 
@@ -118,14 +119,17 @@ class Job:
 
     def measured(self, count: int, seconds: float, task_bytes: int) -> None:
         """Update the estimates. The time rises at once and falls gradually, as a chunk that is too long costs more."""
+        self.finished += count
         self.seconds = max(seconds / max(count, 1), (self.seconds or 0.0) / 4, 1e-9)
         self.task_bytes = max(task_bytes, PAYLOAD_BYTES)
 
     def chunk_size(self, most: int = CHUNK_BYTES) -> int:
-        """Return the number of tasks for the next chunk, at most `most` unless the caller has set a floor."""
+        """Return the next chunk's size: at most `most`, except for `least` or a millisecond's work."""
         if not self.is_chunked or self.task_bytes >= FILE_BYTES:
             return 1
         by_time = 1 if self.seconds is None else int(CHUNK_SECONDS / self.seconds)
+        if self.is_map:  # halving the end of a long map down to single items costs more than it balances
+            most = max(most, min(by_time // 50, self.finished // 8))
         return max(self.least, min(by_time, CHUNK_BYTES // self.task_bytes, most))
 
 

@@ -169,7 +169,7 @@ class Packer:
         sizes = [output.size, *map(len, output.buffers)]
         pieces: list[bytes | memoryview] = [struct.pack(f"<{len(sizes) + 1}Q", len(sizes), *sizes)]
         end = len(pieces[0])
-        parts = [output.pieces]
+        parts: list[Iterable[bytes | memoryview]] = [output.pieces]
         parts += ([buffer] for buffer in output.buffers)
         for part, size in zip(parts, sizes, strict=True):
             pieces += [bytes(-end % _ALIGNMENT), *part]
@@ -252,7 +252,7 @@ class _Pickler(ByValuePickler):
             return _load_code, (_dump_code(obj), obj.co_filename)
         if isinstance(obj, ActorRef):
             return _ref, (obj._type_name, obj._key, obj._node)
-        if self._is_argument and obj.__class__ is Kept:
+        if self._is_argument and cast("Any", obj).__class__ is Kept:
             self.kept.append(cast("Any", obj))
             return _kept, (self.kept[-1]._handle,)
         if isinstance(obj, BaseException):

@@ -71,7 +71,7 @@ async def test_uneven_work_is_balanced() -> None:
 @virtual
 async def test_without_retries_a_loss_fails_a_task_but_a_leave_or_a_reset_does_not() -> None:
     async with cluster(3, config=ONE_SLOT) as c:
-        slow = partial(work.nap, seconds=1)
+        slow: Callable[[int], int] = partial(work.nap, seconds=1)
         mapping = on_first(c, lambda node: node.tasks(retries=0).map(slow, range(9), return_exceptions=True))
         await c.until(lambda: len(work.runs) == 3, 1, "a task on each node")
         c.sim.reset("node-0", "node-1")

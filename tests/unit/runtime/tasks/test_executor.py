@@ -6,7 +6,7 @@ import itertools
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed, wait
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, as_completed, wait
 from pathlib import Path
 
 import pytest
@@ -27,8 +27,11 @@ def pool() -> Iterator[Executor]:
 
 
 def test_threads_submit(pool: Executor) -> None:
+    def submit(number: int) -> Future[int]:
+        return pool.submit(work.add, number)
+
     with ThreadPoolExecutor(4) as threads:
-        futures = list(threads.map(pool.submit, itertools.repeat(work.add), range(200)))
+        futures = list(threads.map(submit, range(200)))
     assert sorted(future.result() for future in as_completed(futures)) == list(range(1, 201))
     assert pool.submit(work.add, pool.put(2)).result() == 3
     assert pool.slots == pool._max_workers == 1

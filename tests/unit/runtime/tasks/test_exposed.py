@@ -113,7 +113,7 @@ async def test_a_clients_task_outlasts_a_connection_but_not_the_client(place: Ou
 async def test_a_node_without_pickle_runs_declared_tasks(place: Outside, monkeypatch: pytest.MonkeyPatch) -> None:
     module: Any = types.ModuleType("not_importable")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    exec("from ringcast import task\n@task\ndef make(plain): return 1 if plain else object()", vars(module))
+    exec("from ringcast import task\n@task\ndef make(plain): return 1 if plain else object()", module.__dict__)
     async with joining(place, place.secret.render().encode()) as member:
         make: Callable[[Any], object] = module.make
         one, bad_result, bad_item = await member.map(make, [True, False, object()], return_exceptions=True)

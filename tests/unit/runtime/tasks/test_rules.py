@@ -51,6 +51,7 @@ def test_nodes_divide_their_machine(cores: int, configured: list[int | None], ex
         (Job("by time", TaskOptions(), seconds=0.001), 1000, 50),
         (Job("by what waits", TaskOptions(), seconds=0.001), 40, 10),
         (Job("by bytes", TaskOptions(), seconds=1e-6, task_bytes=1 << 15), 1000, 32),
+        (Job("end of a long map", TaskOptions(), is_map=True, finished=1000, seconds=1e-6), 40, 40),
         (Job("floor", TaskOptions(), least=30), 40, 30),
         (Job("at most once", TaskOptions(retries=0), seconds=0.001, least=30), 1000, 1),
     ],

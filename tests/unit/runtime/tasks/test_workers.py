@@ -124,7 +124,7 @@ async def test_a_class_by_value_returns_unchanged(tasks: Tasks) -> None:
 async def test_a_module_that_workers_lack_travels_by_value(tasks: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
     module: Any = types.ModuleType("only_here")
     monkeypatch.setitem(sys.modules, "only_here", module)
-    exec("class Box: size = 3\ndef twin(box): return box.size, Box()", vars(module))
+    exec("class Box: size = 3\ndef twin(box): return box.size, Box()", module.__dict__)
     boxes: list[Any] = [module.Box(), await tasks.put(module.Box())]
     results: list[Any] = await tasks.map(module.twin, boxes)
     assert [(size, box.__class__) for size, box in results] == [(3, module.Box)] * 2

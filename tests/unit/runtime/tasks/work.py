@@ -6,9 +6,11 @@ import asyncio
 import os
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from ringcast import task
+
+T = TypeVar("T")
 
 runs: list[Any] = []
 """What has begun in this process: async tasks, and all tasks of a simulation."""
@@ -42,7 +44,7 @@ def fail_on_three(number: int) -> int:
 
 
 @task
-def nap(tag: Any, seconds: float = 0.02) -> Any:
+def nap(tag: T, seconds: float = 0.02) -> T:
     runs.append(tag)
     time.sleep(seconds)
     return tag
