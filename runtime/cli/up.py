@@ -37,10 +37,18 @@ from ...security.secret_passing import secret_file
 from ..logs.setup import set_up_logs
 from ..node.node import Node
 from ..run import run
-from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates
+from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
 from .workers import READY, Workers
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
+
+HTTP_TOKEN: Option = click.option(
+    "--http-token",
+    metavar="FILE",
+    envvar="RINGCAST_HTTP_TOKEN_FILE",
+    show_envvar=True,
+    help="File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one.",
+)
 
 NamedSupervisor = tuple[type[Supervisor], str | None]
 
@@ -63,6 +71,8 @@ class Up:
     labels: tuple[str, ...]
     as_json: bool
     supervise: tuple[str, ...] = ()
+    http: str | None = None
+    http_token: str | None = None
 
     def node(self) -> Node:
         """Create the node. Options that were not given default to the environment.
@@ -79,6 +89,8 @@ class Up:
             secret=self.secret,
             tls=certificates(self.tls_ca, self.tls_cert, self.tls_key),
             labels={name: value for name, _, value in pairs} if pairs else None,
+            http=self.http,
+            http_token=self.http_token,
         )
 
     def _discovery(self) -> list[Source] | None:
@@ -101,6 +113,8 @@ class Up:
             "--tls-cert": self.tls_cert,
             "--tls-key": self.tls_key,
             "--dns": self.dns,
+            "--http": self.http,
+            "--http-token": self.http_token,
         }
         options = [f"{name}={value}" for name, value in given.items() if value is not None]
         options += [f"--seed={seed}" for seed in self.seeds]
@@ -192,6 +206,14 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     callback=_supervisors,
     help="Start this Supervisor unless the cluster already runs it. NAME defaults to CLASS. May be repeated.",
 )
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    envvar="RINGCAST_HTTP",
+    show_envvar=True,
+    help="Serve /livez, /readyz, /metrics and the dashboard on this address. Workers share it.",
+)
+@HTTP_TOKEN
 @click.option("--workers", type=click.IntRange(min=1), help="Run this many node processes, and restart any that exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print each node's ready message as one line of JSON.")
 @click.option("--lifeline", is_flag=True, hidden=True, help="Standard input is a socket to the supervisor.")
@@ -377,11 +399,15 @@ def _print_ready(node: Node, settings: Up) -> None:
             "cluster": cluster,
             "pid": os.getpid(),
         }
+        if node.http_address is not None:
+            line["http"] = node.http_address
         text = json.dumps(line | {"members": members})
     else:
         count = len(node.members)
         who = f"{count} members" if count > 1 else "alone so far"
         text = f"ringcast {ringcast.__version__}: node {node.id} of cluster {cluster} on {node.address}, {who}"
+        if node.http_address is not None:
+            text += f"; http://{node.http_address}/"
     with contextlib.suppress(OSError):  # a closed or full stdout must not stop the node
         sys.stdout.write(f"{text}\n")  # a single write, because the workers share stdout
         sys.stdout.flush()

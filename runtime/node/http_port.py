@@ -1,0 +1,67 @@
+"""`HttpPort`: connects a node to the `http` package. Imported only if the node serves HTTP."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ..http.extras import require_extra
+from ..http.ports import is_worker, listen, port_identity
+from ..http.settings import TokenFile, parse_address, read_token
+from ..http.vitals import Vitals
+
+if TYPE_CHECKING:
+    from ..http.server import Server
+    from .node import Node
+
+_NOT_RUNNING = {
+    "new": "the node has not started",
+    "inherited": "the node runs in the parent of this process",
+    "starting": "the node has not joined its cluster yet",
+    "leaving": "the node is leaving",
+    "stopped": "the node has stopped",
+}
+
+
+def vitals_of(node: Node) -> Vitals:
+    """Read a node's state. Thread-safe."""
+    state, is_alive = node._state, node._has_membership and not node._watchdog.has_given_up
+    reasons = [] if is_alive else ["the node has given itself up"]
+    if state != "running":
+        reasons.append(_NOT_RUNNING[state])
+    elif not node.ready:
+        reasons.append("the node has no lease: it does not reach a majority of the members")
+    loop = node._loop if state in ("running", "leaving") else None
+    return Vitals(is_alive, reasons, node._watchdog.stall, loop, node._reports, node._parts.system)
+
+
+class HttpPort:
+    """The ``http`` option of a node. The port is open from before the node joins until it has left."""
+
+    def __init__(self, address: str, token_file: TokenFile) -> None:
+        """Validate the options, or raise `ConfigError`."""
+        self._host, self._port = parse_address(address)
+        require_extra("http", f"serving HTTP on {address}")
+        self._token = read_token(token_file)
+        self._server: Server | None = None
+        self.features = {"http": port_identity(self._host, self._port)} if self._port else {}
+
+    @property
+    def address(self) -> str | None:
+        """The bound address, while the port is open."""
+        return None if self._server is None else self._server.address
+
+    def open(self, node: Node) -> None:
+        """Start serving, or raise `ConfigError` if the port is in use."""
+        from ..http.operations import operations_app
+        from ..http.server import Server
+
+        self._server = None  # a forked child has inherited its parent's
+        app = operations_app(partial(vitals_of, node))
+        self._server = Server(app, listen(self._host, self._port, is_shared=is_worker()))
+
+    async def close(self) -> None:
+        """Stop serving."""
+        server, self._server = self._server, None
+        if server is not None:
+            await server.stop()
