@@ -54,7 +54,7 @@ from ..tasks.dispatcher import Dispatcher
 from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
-from .options import hosted, options, store_option
+from .options import hosted, http_option, options, store_option
 from .pending_work import reporting_pending_work
 from .rerun import renewed, reopened
 from .watchdog import Watchdog
@@ -112,6 +112,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         expect: int | None = None,
         bootstrap: str | None = None,
         split_brain: str | None = None,
+        http: str | None = None,
+        http_token: str | os.PathLike[str] | None = None,
         **unknown: Never,
     ) -> None:
         """Configure a node. Start it with ``async with`` or `start`.
@@ -146,6 +148,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             bootstrap: ``"auto"`` (the default), or ``"join"`` to wait for an existing cluster and never form one.
             split_brain: With ``"majority"`` (the default), nodes cut off from the majority stop serving. With
                 ``"static:3"``, in addition, no node serves while the cluster has fewer than 3 members.
+            http: The ``"host:port"`` on which to serve probes, metrics and the dashboard. Needs ``ringcast[http]``.
+            http_token: A file with the token that the dashboard asks for. Beyond the loopback it is off without one.
             unknown: Any other keyword raises `ConfigError`.
 
         Raises:
@@ -153,7 +157,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """
         for option in unknown:
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
-            more = "data_dir, expect, bootstrap, split_brain"
+            more = "data_dir, expect, bootstrap, split_brain, http, http_token"
             raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}")
         if config is not None and not isinstance(config, NodeConfig):
             raise ConfigError(f"config={config!r}: it takes a NodeConfig(…)")
@@ -175,6 +179,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             bootstrap=bootstrap,
             split_brain=split_brain,
         )
+        self._http = http_option(http, http_token)
         self._given_store = store
         self._store = store_option(store, self._options.cluster, self._options.is_local)
         self._trust = self._options.trust
@@ -220,6 +225,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._parts = parts = Parts(
             self._options, config, self._router, self._store, self._authorize, self.dead_letters, self._shared
         )
+        if self._http is not None:
+            parts.features |= self._http.features
         self._host = host = parts.host
         self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner
         host.kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
@@ -287,6 +294,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._log.info("node has joined", cluster=self._options.cluster, address=self.address, view=self.view.number)
 
     async def _join(self, first_view: asyncio.Future[None]) -> None:
+        if self._http is not None:
+            self._http.open(self)
         await self._parts.store.start(self._hosted())
         await self._membership.start()
         await first_view
@@ -385,6 +394,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         await self._host.stop_background()
         await self._parts.store.stop()
         await self._membership.stop()
+        if self._http is not None:
+            await self._http.close()
 
     async def __aenter__(self) -> Self:
         """Start the node and return it."""
@@ -499,6 +510,11 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """The ``"host:port"`` at which other nodes reach this one."""
         self._require_own("address")
         return self._membership.address
+
+    @property
+    def http_address(self) -> str | None:
+        """The ``"host:port"`` on which this node serves HTTP, or None if it does not."""
+        return None if self._http is None else self._http.address
 
     @property
     def cluster(self) -> str:

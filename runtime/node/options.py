@@ -45,6 +45,7 @@ from ..stores.address import TAKES
 
 if TYPE_CHECKING:
     from ...discovery.storage.archive import Archive
+    from .http_port import HttpPort
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +173,16 @@ def store_option(
     ):
         raise ConfigError(f"store={shown(named)}: it takes {TAKES}, or a Store")
     return named
+
+
+def http_option(address: str | None, token_file: str | os.PathLike[str] | None) -> HttpPort | None:
+    """Return the node's HTTP port if `address` or ``RINGCAST_HTTP`` names one. An empty `address` turns it off."""
+    address = address if address is not None else variable("RINGCAST_HTTP")
+    if address is None or address == "":
+        return None
+    from .http_port import HttpPort
+
+    return HttpPort(address, token_file)
 
 
 def is_default_store(store: object) -> bool:
