@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 WhenFull: TypeAlias = Literal["drop", "wait", "end"]
 
-TOPIC_DOOR = "ringcast:Topic"
+TOPIC_ENDPOINT = "ringcast:Topic"
 """The name of the built-in actor class that clients call to use a topic."""
 
 

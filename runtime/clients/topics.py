@@ -1,4 +1,4 @@
-"""Topics as a client uses them: through the *door*, a built-in actor on a node that exposes the topic.
+"""Topics as a client uses them: through the *endpoint*, a built-in actor on a node that exposes the topic.
 
 A subscription is a stream of batches. Each batch says how far every publisher has come, so after a lost connection the
 client can count what it has missed, whichever node serves it next.
@@ -16,7 +16,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.messages import HandlerOptions, Message
-from ...actors.topics import TOPIC_DOOR, Inbox, Topic, WhenFull
+from ...actors.topics import TOPIC_ENDPOINT, Inbox, Topic, WhenFull
 from ...actors.verbs import using
 from ..flow.inbox import BufferedInbox, let_readers_run, room_in
 
@@ -29,9 +29,9 @@ RETRY = 0.2
 """Seconds between attempts to subscribe again."""
 
 SILENCE = 5.0
-"""The least seconds without a batch after which a subscription counts as lost. A door sends one every second."""
+"""The least seconds without a batch after which a subscription counts as lost. An endpoint sends one every second."""
 
-_SUBSCRIBE = Message(TOPIC_DOOR, "subscribe", None, True, HandlerOptions(read_only=True))
+_SUBSCRIBE = Message(TOPIC_ENDPOINT, "subscribe", None, True, HandlerOptions(read_only=True))
 
 
 class ClientTopic(Topic[T]):
@@ -43,14 +43,14 @@ class ClientTopic(Topic[T]):
         """Describe the topic. `gateway` returns the id of the node to which the client is connected."""
         super().__init__(name, of, keep)
         self.router, self.gateway = router, gateway
-        self._door: Any = None
+        self._endpoint: Any = None
         self._finding = asyncio.Lock()
 
-    async def find_door(self, purpose: str, key: str) -> Any:
-        """Return the ref of a door for ``publish`` or ``subscribe``, or None if no node exposes the topic."""
+    async def find_endpoint(self, purpose: str, key: str) -> Any:
+        """Return the ref of an endpoint for ``publish`` or ``subscribe``, or None if no node exposes the topic."""
         ref = self.router.host.kinds.ref_by_name
-        node = await getattr(ref(TOPIC_DOOR, (self.name, ""), None), f"find_{purpose}")()
-        return None if node is None else ref(TOPIC_DOOR, (self.name, key), node)
+        node = await getattr(ref(TOPIC_ENDPOINT, (self.name, ""), None), f"find_{purpose}")()
+        return None if node is None else ref(TOPIC_ENDPOINT, (self.name, key), node)
 
     async def publish(self, message: T, *, key: Any = None) -> None:
         """Have a node publish the message."""
@@ -58,15 +58,15 @@ class ClientTopic(Topic[T]):
             raise self._wrong_type(message)
         for is_last in (False, True):
             async with self._finding:
-                if self._door is None:
-                    self._door = await self.find_door("publish", self.router.node_id)
-            if self._door is None:
+                if self._endpoint is None:
+                    self._endpoint = await self.find_endpoint("publish", self.router.node_id)
+            if self._endpoint is None:
                 raise not_exposed(self.name)
             try:
-                await self._door.publish(message, key)
+                await self._endpoint.publish(message, key)
                 return
             except CallError as error:
-                self._door = None  # its node may be gone
+                self._endpoint = None  # its node may be gone
                 if is_last or not isinstance(error, (Unreachable, NodeStopped)) or error.certainty is not NOT_SENT:
                     raise
 
@@ -96,7 +96,7 @@ class ClientInbox(BufferedInbox[T]):
         self._ahead = 0
         """Messages received or missed that `_positions` does not include yet."""
         self._unconfirmed: Any = None
-        """The door that waits to hear that the latest message of a kept topic is done."""
+        """The endpoint that waits to hear that the latest message of a kept topic is done."""
 
     async def _attach(self) -> None:
         router = self._topic.router
@@ -127,9 +127,9 @@ class ClientInbox(BufferedInbox[T]):
             super().skip(error)
 
     async def _confirm(self) -> None:
-        door, number = unconfirmed = self._unconfirmed
+        endpoint, number = unconfirmed = self._unconfirmed
         try:
-            await door.confirm_subscribe(number)
+            await endpoint.confirm_subscribe(number)
         except CallError:
             self._topic.router.host.background(self._confirm_again(unconfirmed))
 
@@ -143,9 +143,9 @@ class ClientInbox(BufferedInbox[T]):
         router = self._topic.router
         while router.stopped is None:
             try:
-                door = await self._topic.find_door("subscribe", secrets.token_hex(8))
-                if door is not None:
-                    await self._read(door)
+                endpoint = await self._topic.find_endpoint("subscribe", secrets.token_hex(8))
+                if endpoint is not None:
+                    await self._read(endpoint)
                     continue
                 # The node that exposed the topic may be restarting.
                 if not self._is_subscribed or monotonic() > self._heard_at + router.ask_timeout:
@@ -156,9 +156,9 @@ class ClientInbox(BufferedInbox[T]):
                 self._heard_at = monotonic()
             await asyncio.sleep(RETRY)
 
-    async def _read(self, door: Any) -> None:
+    async def _read(self, endpoint: Any) -> None:
         router, gateway = self._topic.router, self._topic.gateway()
-        patient = using(door, timeout=max(router.ask_timeout, SILENCE))
+        patient = using(endpoint, timeout=max(router.ask_timeout, SILENCE))
         self._unconfirmed = None
         async with contextlib.aclosing(router.stream(patient, _SUBSCRIBE, (self.buffer, self._cursor), {})) as batches:
             self._resume(*await anext(batches))
@@ -170,7 +170,7 @@ class ClientInbox(BufferedInbox[T]):
                     self._ahead = 0
                 self.miss(missed)
                 if number:
-                    self._unconfirmed = door, number
+                    self._unconfirmed = endpoint, number
                 while messages:
                     while (room := room_in([self])) <= 0:
                         await let_readers_run([self])

@@ -19,7 +19,7 @@ ACTORS: dict[str, str] = {
     "ringcast:MemoryQueue": "ledger_owner:MemoryQueueOwner",
     "ringcast:Pool": "pools:PoolSupervisor",
     "ringcast:Queue": "ledger_owner:QueueOwner",
-    "ringcast:Topic": "topic_door:TopicDoor",
+    "ringcast:Topic": "topic_endpoint:TopicEndpoint",
     "ringcast:Topics": "topics:TopicOwner",
 }
 """Built-in actor classes by their ``name=``, which starts with ``ringcast:``. Stored rows depend on it."""

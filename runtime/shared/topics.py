@@ -112,14 +112,15 @@ class Topics(OwnedService[TopicSeat]):
     def _begin_stream(self, name: str) -> Publisher:
         self._streams += 1
         stream = f"{self.host.node_id}/{self.peers.incarnation:x}/{self._streams}"
-        publisher = self.publishers[name] = Publisher(
-            self.host, name, stream, lambda node, *batch: self.shared.call(node, Topics, "deliver", *batch)
-        )
+        publisher = self.publishers[name] = Publisher(self.host, name, stream, self._send_batch)
         line = self.line(shard_of(name))
         line.seat.publish(name, publisher)
         line.flush()
         self.host.background(self._retire_when_idle(publisher))
         return publisher
+
+    async def _send_batch(self, node: str, *batch: Any) -> Any:
+        return await self.shared.call(node, Topics, "deliver", *batch)
 
     async def _retire_when_idle(self, publisher: Publisher) -> None:
         position = -1

@@ -82,8 +82,8 @@ class World(ABC, Generic[R, S]):
         if rules.deadline <= self.clock(home):
             rules.tick(self.clock(home))
         if (run := rules._members.get(node)) is not None:
-            channel = rules.channels.get(node)
-            self.network.append(partial(self._arrive, home, rules, node, run, channel and channel.packet(rules.epoch)))
+            packet = rules.channels[node].packet(rules.epoch) if node in rules.channels else None
+            self.network.append(partial(self._arrive, home, rules, node, run, packet))
 
     def _arrive(self, home: str, rules: R, node: str, run: int, packet: list[Any] | None) -> None:
         seat = self.seats[node]

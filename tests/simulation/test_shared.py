@@ -57,8 +57,10 @@ def test_real_nodes() -> None:
 @pytest.mark.parametrize(
     ("tell", "cls", "method", "result", "found"),
     [
-        (tell_locks, lock_rules.LockSeat, "_report", [0, []], "overlap|lower fence"),
-        (tell_limiters, LimiterSeat, "_report", [{}, []], "over limit|nobody enters"),
+        (tell_locks, lock_rules.LockSeat, "_report", (0, ()), "overlap"),
+        pytest.param(
+            tell_limiters, LimiterSeat, "_report", (dict[str, int](), ()), "over limit", marks=pytest.mark.slow
+        ),
         pytest.param(on_nodes, Hold, "lose", None, "overlap", marks=pytest.mark.slow),
     ],
 )
@@ -68,6 +70,12 @@ def test_a_planted_bug_is_found(
     def planted(*args: object) -> Any:
         return result
 
+    def failure(seed: int) -> str:
+        try:
+            tell(seed)
+        except AssertionError as error:
+            return str(error)
+        return ""
+
     monkeypatch.setattr(cls, method, planted)
-    with pytest.raises(AssertionError, match=found):
-        tell_all(tell, 60)
+    assert any(found in failure(seed) for seed in range(100))

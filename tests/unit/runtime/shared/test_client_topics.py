@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from ringcast import ActorName, Client, Identity, Node, NodeConfig, NotAllowed, Seeds
-from ringcast.runtime.shared import topic_door
+from ringcast.runtime.shared import topic_endpoint
 from ringcast.runtime.shared.locks import Fences
 from ringcast.runtime.shared.owner import shard_of
 from ringcast.runtime.shared.shared import Shared
@@ -39,7 +39,7 @@ def authorize(caller: Identity, actor: ActorName, method: str) -> bool:
 
 @pytest.fixture
 async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Node, Node]]:
-    monkeypatch.setattr(topic_door, "HEARTBEAT", 0.05)
+    monkeypatch.setattr(topic_endpoint, "HEARTBEAT", 0.05)
     store = MemoryStore()
     options: dict[str, Any] = {"cluster": new_cluster(), "secret": SECRET.render().encode(), "hosts": []}
     options |= {"authorize": authorize, "config": NodeConfig(client_share=1.0), "store": lambda: store}
@@ -136,7 +136,20 @@ async def test_a_limited_node_gains_nothing_by_announcing_the_feature(nodes: tup
 
 
 def test_what_waits_for_a_client_is_bounded_in_number_and_bytes() -> None:
-    inbox = topic_door.DoorInbox(LiveTopic[bytes](Shared(), "t", bytes), buffer=3, bytes_max=10)
+    inbox = topic_endpoint.EndpointInbox(LiveTopic[bytes](Shared(), "t", bytes), buffer=3, bytes_max=10)
     inbox.put([b"a", b"b", b"c", b"d"])
     inbox.put([b"123456789"])
     assert (list(inbox.packed), inbox.missed) == ([b"d", b"123456789"], 3)
+
+
+async def test_a_client_continues_a_kept_topic_with_what_it_has_not_finished(nodes: tuple[Node, Node]) -> None:
+    gateway, other = nodes
+    other.topic("kept", Line, keep=600, expose=True)
+    async with asyncio.timeout(60), client_of(gateway) as client:
+        topic = client.topic("kept", Line)
+        async with topic.subscribe(cursor="billing") as inbox:
+            for count in range(3):
+                await topic.publish(Line("tea", count), key="order")
+            assert [(await anext(inbox)).count for _ in range(2)] == [0, 1]
+        async with topic.subscribe(cursor="billing") as inbox:
+            assert [(await anext(inbox)).count for _ in range(2)] == [1, 2]

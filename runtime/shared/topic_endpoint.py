@@ -1,6 +1,6 @@
-"""`TopicDoor`: the actor through which clients use exposed topics.
+"""`TopicEndpoint`: the actor through which clients use exposed topics.
 
-Every node has its own doors, keyed by the topic's name and a token that the client chooses. Clients call them like any
+Every node has its own endpoints, keyed by the topic's name and a token of the client. Clients call them like any
 exposed actor, so all limits for clients apply. `Guard` authorizes each message as ``<topic>.publish`` or
 ``<topic>.subscribe``, by the last word of the handler's name.
 """
@@ -17,7 +17,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 
 from ...actors.actor import Actor
 from ...actors.messages import handler
-from ...actors.topics import TOPIC_DOOR, Inbox, Topic
+from ...actors.topics import TOPIC_ENDPOINT, Inbox, Topic
 from ..clients.topics import not_exposed
 from ..flow.wakeup import Signal
 from .shared import cell_of, shared_of
@@ -34,7 +34,7 @@ BUFFER_MIN, BUFFER_MAX = 1000, 10_000
 """Bounds of the messages that a node holds for one subscription of a client."""
 
 
-class DoorInbox(LiveInbox[Any]):
+class EndpointInbox(LiveInbox[Any]):
     """An inbox that is also bounded in bytes, because a client decides how fast it is read."""
 
     def __init__(self, topic: LiveTopic[Any], buffer: int, bytes_max: int) -> None:
@@ -57,7 +57,7 @@ class DoorInbox(LiveInbox[Any]):
         return self.packed.popleft()
 
 
-class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
+class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
     """Publishes and subscribes for a client."""
 
     def __init__(self) -> None:
@@ -115,7 +115,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
         """
         topic, buffer = self._topic, min(max(int(buffer), BUFFER_MIN), BUFFER_MAX)
         if isinstance(topic, LiveTopic) and cursor is None:
-            batches = self._live(DoorInbox(topic, buffer, self._config.client_unsent_bytes))
+            batches = self._live(EndpointInbox(topic, buffer, self._config.client_unsent_bytes))
         else:
             batches = self._kept(topic.subscribe(cursor=cursor))
         async with contextlib.aclosing(batches):
@@ -124,7 +124,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
                 if self._cell.retiring is not None:
                     return
 
-    async def _live(self, inbox: DoorInbox) -> AsyncGenerator[list[Any], None]:
+    async def _live(self, inbox: EndpointInbox) -> AsyncGenerator[list[Any], None]:
         async with inbox:
             told, missed = dict(inbox.hub.positions), 0
             yield [told, inbox.hub.publishing]
@@ -139,7 +139,7 @@ class TopicDoor(Actor, name=TOPIC_DOOR, expose=True, idle_after=2.0):
                 newly_missed, missed = inbox.missed - missed, inbox.missed
                 yield [messages, newly_missed, changed, 0]
 
-    def _resealed(self, inbox: DoorInbox) -> list[bytes]:
+    def _resealed(self, inbox: EndpointInbox) -> list[bytes]:
         """Take a batch and pack it anew, because members' messages may hold pickles and tracebacks."""
         messages: list[bytes] = []
         size = 0
