@@ -22,7 +22,7 @@ from ...actors.placement import Labels
 from ...actors.props import require_concrete, unsubscripted
 from ...actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
 from ...actors.supervisor import Supervisor
-from ...actors.topics import TOPIC_DOOR
+from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import Member, View
 from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
@@ -206,7 +206,7 @@ class Kinds:
 
     def is_known(self, name: str) -> bool:
         """Return whether a class is imported here or hosted by a member. Clients may refer only to these."""
-        kind = self.named(name) if name == TOPIC_DOOR else self.by_name.get(name)
+        kind = self.named(name) if name == TOPIC_ENDPOINT else self.by_name.get(name)
         return (kind is not None and kind.is_here) or any(name in member.hosts for member in self.members.values())
 
     def known_ref(self, name: object, key: object, node: object) -> ActorRef:
@@ -288,7 +288,7 @@ class Kinds:
 
     def _group(self, kind: Kind) -> str | None:
         """Return the name of a class's partition group; None if each node runs its own actors of the class."""
-        if kind.name == TOPIC_DOOR:
+        if kind.name == TOPIC_ENDPOINT:
             return None
         if kind.name.startswith(BUILT_IN):
             return BUILT_IN_DURABLE if kind.is_durable else BUILT_IN

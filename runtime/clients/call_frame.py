@@ -17,7 +17,7 @@ from ringcast.values import dataclass
 
 from ...actors.naming import NAME_MAX
 from ...actors.ref import display, is_spawned
-from ...actors.topics import TOPIC_DOOR
+from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.ring import check_key
 from ..codec.extensions import Code
 
@@ -86,7 +86,7 @@ class CallFrame:
                 and max(len(class_name), len(method)) <= NAME_MAX  # longer names cannot be sent between nodes
                 and max(len(node or ""), len(once or "")) <= TEXT_MAX
                 and (number == 0 if ttl_ms is None else 0 < ttl_ms <= TTL_MAX_MS)
-                and (not is_spawned(key) if class_name == TOPIC_DOOR else is_spawned(key) == (node is not None))
+                and (not is_spawned(key) if class_name == TOPIC_ENDPOINT else is_spawned(key) == (node is not None))
             ):
                 check_key(key)
                 if _size_of(key) <= KEY_MAX:

@@ -25,7 +25,7 @@ from ringcast.logger import get_logger
 from ringcast.values import dataclass
 
 from ...actors.ref import display, unknown_messages
-from ...actors.topics import TOPIC_DOOR
+from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
 from ...security.identity import NODE, Identity
 from ...security.patterns import allows_names, last_part
@@ -93,7 +93,7 @@ class Guard:
         Raises:
             NotAllowed: If either refuses it. The error names the rule.
         """
-        if class_name == TOPIC_DOOR:
+        if class_name == TOPIC_ENDPOINT:
             key, method = _checked_topic(caller, key, method)
         else:
             check_allowed(caller, class_name, method)
@@ -141,7 +141,7 @@ def check_allowed(caller: Identity, class_name: str, method: str) -> None:
 
 
 def _checked_topic(caller: Identity, key: object, method: str) -> tuple[str, str]:
-    """Check a call to a topic's door against the caller's patterns; return the topic and the right needed."""
+    """Check a call to a topic's endpoint against the credential; return the topic and the right needed."""
     match key:
         case (str() as topic, str()):
             right = method.rpartition("_")[2]

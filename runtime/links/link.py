@@ -18,7 +18,7 @@ from ringcast.logger import get_logger
 from ...actors.messages import Message
 from ...actors.naming import NAME_MAX
 from ...actors.ref import is_spawned, unknown_messages
-from ...actors.topics import TOPIC_DOOR
+from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.msgpack_check import SHORT, SMALL, check_msgpack
 from ...security.identity import Identity
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
@@ -451,7 +451,7 @@ class Link(Outbound):
             case wire.GRANT:
                 self._is_granted = True
                 kind, _ = self.messages[frame[1]]
-                node = self.peer if is_spawned(frame[2]) or kind.name == TOPIC_DOOR else None
+                node = self.peer if is_spawned(frame[2]) or kind.name == TOPIC_ENDPOINT else None
                 self.router.routes.granted(kind.name, frame[2], node, self, frame[3])
             case wire.ACK:
                 if self.connection is not None:
