@@ -8,6 +8,7 @@ from time import monotonic
 
 import click
 
+from ...security.audit import operator
 from .inquiry import Answer, Inquiry, NoAnswerError
 from .options import QueryOptions, print_json, query_options, run
 from .tables import print_line
@@ -37,7 +38,7 @@ def drain(options: QueryOptions, wanted: str, wait: float) -> None:
     async def tell() -> Answer:
         inquiry = options.inquiry()
         member = await find_member(inquiry, wanted)
-        await inquiry.ask(member["address"], "leave", node=member["id"])
+        await inquiry.ask(member["address"], "leave", node=member["id"], by=operator())
         return member | {"gone": await _gone(inquiry, member, wait)}
 
     found = run(tell())
@@ -85,7 +86,7 @@ def dissolve(options: QueryOptions, wanted: str, yes: bool) -> None:
             abort=True,
             err=True,
         )
-    run(inquiry.ask(member["address"], "dissolve", node=member["id"]))
+    run(inquiry.ask(member["address"], "dissolve", node=member["id"], by=operator()))
     if options.as_json:
         print_json({"node": member["id"], "address": member["address"]})
     else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, cast
 
 from ringcast.errors import HandshakeRefused
@@ -90,6 +90,15 @@ async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expec
             await writer.wait_closed()
 
 
+def unanswered(replies: Iterable[tuple[Mapping[str, Any], object]]) -> list[Answer]:
+    """Describe the members whose reply is an error."""
+    return [
+        {"node": member["id"], "address": member["address"], "reason": str(answer)}
+        for member, answer in replies
+        if isinstance(answer, NoAnswerError)
+    ]
+
+
 class Inquiry:
     """Sends control requests to the members of one cluster."""
 
@@ -141,13 +150,15 @@ class Inquiry:
         answers = await asyncio.gather(*(self.request(one, "status", {}) for one in members), return_exceptions=True)
         return [answer for answer in answers if isinstance(answer, dict)]
 
-    async def everywhere(self, what: str, **details: object) -> list[tuple[Answer, Answer | NoAnswerError]]:
-        """Send a request to every member; return each member with its answer or error.
+    async def everywhere(
+        self, what: str, only: Collection[str] = (), /, **details: object
+    ) -> list[tuple[Answer, Answer | NoAnswerError]]:
+        """Send a request to every member, or to those with the ids in `only`; return each with its answer or error.
 
         Raises:
             NoAnswerError: If no node provides the member list.
         """
-        members = await self.members()
+        members = {node: member for node, member in (await self.members()).items() if node in only or not only}
         request = {"what": what, **details}
         asked = (ask(self._trust, who["address"], self._limit, request, who["id"]) for who in members.values())
         answers = await asyncio.gather(*asked, return_exceptions=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -59,6 +60,19 @@ class QueryOptions:
     def inquiry(self) -> Inquiry:
         """Return an `Inquiry` for the selected cluster."""
         return Inquiry(self.trust(), self.node, self.timeout)
+
+
+class Number(click.FloatRange):
+    """A `click.FloatRange` that also rejects ``nan``."""
+
+    name = "number"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse and check the value."""
+        number = super().convert(value, param, ctx)
+        if math.isnan(number):
+            self.fail(f"{value!r} is not a number.", param, ctx)
+        return number
 
 
 def query_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
@@ -170,7 +184,7 @@ NO_TLS: Option = click.option(
 )
 TIMEOUT: Option = click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=Number(min=0, min_open=True),
     default=2.0,
     show_default=True,
     help="Seconds to wait for each node's reply.",

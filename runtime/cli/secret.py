@@ -18,6 +18,7 @@ import click
 
 from ringcast.errors import ConfigError
 
+from ...security.audit import audit, operator
 from ...security.credential import Credential, is_credential, issue
 from ...security.identity import CLIENT, NODE, Role
 from ...security.material import Certificates, FromCertificates, FromSecret
@@ -198,6 +199,7 @@ def issue_(
             raise ConfigError(f"{target} was just created by another process")
     what = made.identity
     may = _allowed(what.allow, role)
+    audit("credential issued", by=operator(), who=what, allow=may, until=_when(made.until), key=held.signing.id)
     print_line(
         f"{target}: {what}, {'renewed ' if renewed else ''}until {_when(made.until)}, signed by key {held.signing.id}; "
         f"it may call {', '.join(may) if isinstance(may, list) else may}"
@@ -269,6 +271,7 @@ class _Rotation:
         replace_secret(self.path, old, changed(old, time.time()))
         self.secret = Secret.read(self.path)
         key = newest(self.secret).id
+        audit("secret rotated", by=operator(), file=self.path, step=step.value, key=key)
         gone = ", ".join(key.id for key in old.keys if key not in self.secret.keys)
         if self.options.as_json:
             accepts = [key.id for key in self.secret.keys]

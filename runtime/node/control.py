@@ -13,12 +13,15 @@ other invalid request gets ``{"error": text}``.
     {"what": "dissolve", "node": id}                          discard the view and start over
     {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
 
+``leave`` and ``dissolve`` may name the operator in ``by``, for the audit log.
+
 A class is named in full (``shop.carts:Cart``) or by its last part if that is unambiguous.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import platform
 import socket
@@ -37,6 +40,7 @@ from ...discovery.address import join_address, split_address
 from ...discovery.msgpack_check import check_msgpack
 from ...discovery.partitions.ring import Key
 from ...discovery.transport.knock import TOKEN_BYTES
+from ...security.audit import audit, audit_refusal
 from ...security.channels import CONTROL
 from ...security.streams import accepted
 from ..reports.reports import REQUESTS, ReportedNode, Reports
@@ -44,6 +48,7 @@ from ..transport.frames import HEAD, PROTOCOL
 
 if TYPE_CHECKING:
     from ...discovery.membership import Membership
+    from ...security.identity import Identity
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..config import NodeConfig
@@ -125,20 +130,24 @@ class Control:
             assert oldest is not None
             oldest.cancel()
         self._handshakes[me] = None
+        asker = ""
+        with contextlib.suppress(OSError):
+            asker = sock.getpeername()[0]
         try:
             async with asyncio.timeout(self._config.handshake_timeout):
                 reader, writer = await accepted(sock, self._trust.serving(CONTROL))
-        except (OSError, TimeoutError):
+        except (OSError, TimeoutError) as error:
             self.refused += 1  # not logged, because anyone can cause this repeatedly
+            self._audit_refusal(asker, None, f"the handshake failed: {error!r}")
             return
         finally:
             self._handshakes.pop(me, None)
         self._answering += 1
-        is_limited = False
+        who: Identity | None = None
         try:
             async with asyncio.timeout(LIMIT):
                 if self._trust.is_encrypted:
-                    is_limited = self._trust.peer(writer.get_extra_info("ssl_object"), CONTROL).allow is not None
+                    who = self._trust.peer(writer.get_extra_info("ssl_object"), CONTROL)
                 if self._answering > self._config.control_connections:
                     raise HandshakeRefused(
                         f"node {self._node.id} is asked {self._answering} things at a time, and "
@@ -147,11 +156,11 @@ class Control:
                 (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
                 if size > MAX_REQUEST:
                     return
-                asker = writer.get_extra_info("peername")[0]
-                writer.write(await self._respond(await reader.readexactly(size), asker, is_limited))
+                writer.write(await self._respond(await reader.readexactly(size), asker, who))
                 await writer.drain()
         except HandshakeRefused as error:
             self.refused += 1
+            self._audit_refusal(asker, who, str(error))
             writer.write(framed({"error": str(error)}))
         except (TimeoutError, OSError, asyncio.IncompleteReadError):
             writer.transport.abort()  # otherwise an unread response would stay buffered forever
@@ -159,40 +168,43 @@ class Control:
             self._answering -= 1
             writer.close()
 
-    async def _respond(self, data: bytes, asker: str, is_limited: bool) -> bytes:
+    async def _respond(self, data: bytes, asker: str, who: Identity | None) -> bytes:
         """Answer a request. Reports are made in slices, and all other answers at once."""
         try:
             request = opened(data)
-            if request.get("what") in REQUESTS and not is_limited:
+            if request.get("what") in REQUESTS and not _is_limited(who):
                 return framed(dict(await self._reports.answer(request["what"], request)))
         except Exception as error:
             return _refusal(error)
-        return self._answer(data, asker, is_limited=is_limited)
+        return self._answer(data, asker, who)
 
-    def _answer(self, data: bytes, asker: str, *, is_limited: bool = False) -> bytes:
+    def _answer(self, data: bytes, asker: str, who: Identity | None = None) -> bytes:
         try:
-            return framed(self._answered(data, asker, is_limited))
+            return framed(self._answered(data, asker, who))
         except Exception as error:
             return _refusal(error)
 
-    def _answered(self, data: bytes, asker: str, is_limited: bool) -> dict[str, Any]:
+    def _answered(self, data: bytes, asker: str, who: Identity | None) -> dict[str, Any]:
         request = opened(data)
         match request.get("what"):
-            case what if is_limited and what in (*REQUESTS, "tasks", "locate", "leave", "dissolve"):
+            case what if _is_limited(who) and what in (*REQUESTS, "tasks", "locate", "leave", "dissolve"):
+                self._audit_refusal(asker, who, f"a limited node may not request {what}")
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
             case "leave" | "dissolve" if request.get("node") != self._node.id:
                 raise ValueError(f"it is for node {request.get('node')!r:.100}, and this is {self._node.id}")
             case "leave":
+                audit("node drained", node=self._node.id, who=who, address=asker, by=request.get("by"))
                 self.was_told_to_leave = True
                 self._host.background(self._node.leave())
                 return {}
             case "dissolve":
+                audit("node dissolved", node=self._node.id, who=who, address=asker, by=request.get("by"))
                 self._membership.dissolve("an operator has given the lineage up")
                 return {}
             case "status":
                 return self._status()
             case "tasks":
-                return {"tasks": self._reports.sections["tasks"]()}
+                return {"tasks": self._reports.tasks.snapshot()}
             case "locate":
                 return self._locate(request["class"], KEY_KINDS[request["kind"]](request["key"]))
             case "knock":
@@ -200,6 +212,9 @@ class Control:
             case other:
                 known = "status, actors, locate, leave, dissolve and knock, and report, actor and tree"
                 raise ValueError(f"it asks for {other!r}; there are {known}")
+
+    def _audit_refusal(self, asker: str, who: Identity | None, reason: str) -> None:
+        audit_refusal("command refused", node=self._node.id, who=who, address=asker, reason=reason)
 
     def _status(self) -> dict[str, Any]:
         node = self._node
@@ -241,6 +256,10 @@ class Control:
             "address": owner.address,
             "active": key in kind.cells if owner.id == self._node.id else None,
         }
+
+
+def _is_limited(who: Identity | None) -> bool:
+    return who is not None and who.allow is not None
 
 
 def _refusal(error: Exception) -> bytes:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TypedDict
 
-from .rates import Load
+from .rates import Load, notable
+from .reports import NoAnswerError, RefusedError
 from .rows import is_near_limit
 from .shapes import ActorRow, MemberRow, Report
 from .wording import clipped, counted, duration, messages_wait
@@ -32,6 +33,19 @@ def finding(
 ) -> Attention:
     """Return a finding."""
     return {"rule": rule, "grave": grave, "what": what, "detail": detail, "node": node, "actor": actor}
+
+
+def of_cluster(
+    answers: Sequence[tuple[MemberRow, Load | NoAnswerError]], agreed: bool, vanished: Iterable[MemberRow] = ()
+) -> list[Attention]:
+    """Apply all rules."""
+    findings = [] if agreed else [disagreement()]
+    for member, answer in answers:
+        if isinstance(answer, Load):
+            findings += of_node(member, answer.report)
+        elif not isinstance(answer, RefusedError):
+            findings.append(silent(member, str(answer)))
+    return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
 
 
 def ranked(findings: Sequence[Attention]) -> list[Attention]:

@@ -9,7 +9,7 @@ from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import require_spawn_state
 from . import rows
 from .shapes import QUEUES_MAX, SIBLINGS_MAX, ActorRow, ClassReport, Siblings
-from .slices import Slices
+from .walk import Slices
 from .wording import clipped
 
 if TYPE_CHECKING:

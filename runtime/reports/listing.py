@@ -12,7 +12,7 @@ from .census import Largest
 from .names import is_named
 from .reports import MAX_LISTED
 from .shapes import ActorRow
-from .slices import Slices
+from .walk import Slices
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell

@@ -59,24 +59,23 @@ class Meter:
         self._in_window: list[Probe] = []
         self._window_left = 0
         self._until = 0.0
-        self._is_on = False
+        self._task: asyncio.Task[None] | None = None
         self._random = random.Random(host.node_id)
 
     def keep_on(self) -> None:
         """Measure from now until `LINGER` seconds after the last call."""
         self._until = monotonic() + LINGER
-        if not self._is_on and self._host.ended is None:
+        if self._task is None and self._host.ended is None:
             me = self._host.kinds.members.get(self._host.node_id)
             for actor in imported_types():
                 if me is not None and actor.name in me.hosts:
                     self._add_probes(actor)
-            self._is_on = True
             self._start_second()
-            self._host.background(self._run())
+            self._task = self._host.background(self._run())
 
     def stop(self) -> None:
         """Restore everything that was replaced."""
-        self._is_on, self._until = False, 0.0
+        self._task = None
         for probe in self._probes():
             probe.switch(False)
         for estimate in (self.calls, self.saves, *self.handlers.values()):
@@ -113,17 +112,23 @@ class Meter:
                 probes[message] = Probe(TURNS_BUDGET, partial(self._switch_handler, message))
 
     async def _run(self) -> None:
+        mine = self._task
         try:
             while monotonic() < self._until:
                 offset = self._random.uniform(0, 1 - WINDOW)
                 await asyncio.sleep(offset)
+                if self._task is not mine:
+                    return
                 self._open_window()
                 await asyncio.sleep(WINDOW)
                 self._close_window()
                 await asyncio.sleep(1 - WINDOW - offset)
+                if self._task is not mine:
+                    return
                 self._start_second()
         finally:
-            self.stop()
+            if self._task is mine:  # otherwise `stop` was called meanwhile
+                self.stop()
 
     def _start_second(self) -> None:
         for kind in self._host.kinds.by_name.values():

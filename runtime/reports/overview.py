@@ -8,16 +8,18 @@ from typing import Any, TypedDict, TypeVar, cast
 
 from . import attention
 from .attention import Attention
-from .rates import ClassLoad, Load
+from .rates import ClassLoad, Load, notable
 from .reports import NoAnswerError, RefusedError
 from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, ViewId, WarningRow
 from .tree import TreeRow, build_tree
+from .usage import cluster_usage
 from .wording import clipped, counted
 
 Logged = TypeVar("Logged", WarningRow, DeadLetterRow)
 
 LIMITS = {"nodes": 100, "classes": 100, "queues": QUEUES_MAX, "actors": 200, "tree": 200}
 LIMITS |= {"warnings": 50, "dead_letters": 20, "attention": attention.SHOWN}
+LIMITS |= dict.fromkeys(("tasks", "work_queues", "topics", "locks"), QUEUES_MAX)
 """The most entries in each list of an overview."""
 BYTES_MAX = 240_000
 """The most bytes in those lists together, as JSON."""
@@ -92,6 +94,11 @@ class Overview(TypedDict):
     actors: list[list[Any]]
     """Notable and spawned actors: class, key, index in `nodes`, None, waiting, state, turns, supervisor, restarts."""
     tree: list[TreeRow]
+    tasks: list[dict[str, Any]]
+    work_queues: list[dict[str, Any]]
+    topics: list[dict[str, Any]]
+    locks: list[dict[str, Any]]
+    """Task functions and shared objects; see `cluster_usage`."""
     warnings: list[WarningRow]
     dead_letters: list[DeadLetterRow]
     dead_total: int
@@ -108,17 +115,8 @@ def build_overview(
     reports = [load.report for load in loads.values()]
     nodes = [_node(member, answer, now) for member, answer in answers]
     nodes.sort(key=lambda node: (node["state"] == "ready", node["address"]))
-    notable = [(row, node, load) for node, load in loads.items() for row in load.report["actors"]]
-    notable.sort(key=lambda entry: -entry[0]["mailbox"])
     agreed = all(report["view"] == reports[0]["view"] for report in reports)
-    findings = [] if agreed else [attention.disagreement()]
-    for member, answer in answers:
-        if isinstance(answer, Load):
-            findings += attention.of_node(member, answer.report)
-        elif not isinstance(answer, RefusedError):
-            findings.append(attention.silent(member, str(answer)))
-    findings += map(attention.gone, gone)
-    findings += (found for entry in notable for found in attention.of_actor(*entry))
+    findings = attention.of_cluster(answers, agreed, gone)
     rate, waiting = round(sum(node["rate"] for node in nodes), 1), sum(node["waiting"] for node in nodes)
     overview: Overview = {
         "cluster": clipped(reports[0]["cluster"]) if reports else "",
@@ -132,9 +130,13 @@ def build_overview(
         "waiting": [waiting],
         "nodes": nodes,
         "classes": _classes(loads.values()),
-        "queues": [_queue(*entry) for entry in notable if entry[0]["mailbox"]],
+        "queues": [_queue(*entry) for entry in notable(answers) if entry[0]["mailbox"]],
         "actors": _actors(loads, nodes),
         "tree": build_tree({node: load.report["supervised"] for node, load in loads.items()}),
+        "tasks": cluster_usage("tasks", reports),
+        "work_queues": cluster_usage("queues", reports),
+        "topics": cluster_usage("topics", reports),
+        "locks": cluster_usage("locks", reports),
         "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor"),
         "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
         "dead_total": sum(report["dead_total"] for report in reports),

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
-from .shapes import ClassReport, Report
+from .shapes import ActorRow, ClassReport, MemberRow, Report
 
 SPAN_LEAST = 0.001
 
@@ -58,3 +59,10 @@ def _counters(one: ClassReport) -> tuple[float, float, float, float]:
     handlers = one["handlers"].values()
     measured, seconds = sum(sum(each["counts"]) for each in handlers), sum(each["seconds"] for each in handlers)
     return one["turns"], one["loop_seconds"], measured, seconds
+
+
+def notable(answers: Iterable[tuple[MemberRow, object]]) -> list[tuple[ActorRow, str, Load]]:
+    """Return the notable actors of the members that have a `Load`, with node id and load, longest queue first."""
+    loads = [(member["id"], load) for member, load in answers if isinstance(load, Load)]
+    found = [(row, node, load) for node, load in loads for row in load.report["actors"]]
+    return sorted(found, key=lambda entry: -entry[0]["mailbox"])

@@ -23,6 +23,7 @@ from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
 from .shapes import ClassReport, DeadLetterRow, Report, StoreReport, WarningRow
 from .shared_result import SharedResult
+from .usage import node_usage
 from .wording import clipped
 
 if TYPE_CHECKING:
@@ -112,7 +113,7 @@ class Reporter:
             "supervised": list(census.supervised.values()),
             "warnings": self._warnings(),
             "dead_letters": self._dead_letters(),
-            "sections": {name: read() for name, read in parts.sections.items()},
+            "usage": node_usage(parts.tasks.snapshot(), parts.shared.snapshot()),
         }
 
     async def _classes(self, census: Census) -> list[ClassReport]:

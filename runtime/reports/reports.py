@@ -28,7 +28,9 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..durable.node_store import NodeStore
     from ..routing.node_calls import NodeCalls
+    from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle
+    from ..tasks.service import TaskService
     from .observer import Observer
     from .reporter import Reporter
     from .shapes import MemberRow, Report
@@ -78,30 +80,37 @@ class ReportedNode(Protocol):
         ...
 
 
+class ReportedParts(Protocol):
+    """The attributes of `Parts` that reports use."""
+
+    host: Host
+    lifecycle: Lifecycle
+    store: NodeStore
+    system: NodeCalls
+    tasks: TaskService
+    shared: Shared
+
+
 class Reports:
     """Answers requests about one run of a node, and sends them to other members. Use it on the node's event loop."""
 
     def __init__(
         self,
         node: ReportedNode,
-        host: Host,
-        lifecycle: Lifecycle,
-        store: NodeStore,
-        system: NodeCalls,
+        parts: ReportedParts,
         membership: Membership,
         longest_stall: Callable[[], float],
     ) -> None:
         """Register the verb. Nothing is measured until a report is requested."""
-        self.node, self.host, self.lifecycle, self.store = node, host, lifecycle, store
+        self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall = longest_stall
-        self.sections: dict[str, Callable[[], Any]] = {}
-        """Functions whose plain results are added to each report, by name."""
-        self._system, self._membership = system, membership
+        self.tasks, self.shared = parts.tasks, parts.shared
+        self._system, self._membership = parts.system, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
         self._reporter: Reporter | None = None
         self._observer: Observer | None = None
-        system.verbs[VERB] = self.answer
+        parts.system.verbs[VERB] = self.answer
 
     async def report(self) -> Report:
         """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
@@ -121,7 +130,7 @@ class Reports:
         return self._observer
 
     def stop(self) -> None:
-        """Stop measuring in a forked child, where the meter's task no longer runs."""
+        """Stop measuring until the next request. A forked child must, because the meter's task does not run there."""
         if self._reporter is not None:
             self._reporter.meter.stop()
 

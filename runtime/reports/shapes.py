@@ -3,7 +3,7 @@
 Counters are totals since the node started and never fall. Durations are measured only while reports are requested.
 """
 
-from typing import Any, Final, NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 BUCKETS: Final = (0.0001, 0.001, 0.01, 0.1, 1.0, 10.0)
 """The upper bounds of the histogram buckets in seconds. One more bucket holds the rest."""
@@ -147,6 +147,13 @@ class DeadLetterRow(TypedDict):
     times: int
 
 
+class Usage(TypedDict):
+    """A task function or a shared object, with its counts on one node."""
+
+    name: str
+    counts: dict[str, int]
+
+
 class Report(TypedDict):
     """Everything that one node says about itself."""
 
@@ -189,8 +196,8 @@ class Report(TypedDict):
     supervised: list[Siblings]
     warnings: list[WarningRow]
     dead_letters: list[DeadLetterRow]
-    sections: dict[str, Any]
-    """What other parts of the node add; see `Reports.sections`."""
+    usage: dict[str, list[Usage]]
+    """The most used task functions, queues, topics and locks; see `usage.COUNTS`."""
 
 
 class Awaited(TypedDict):

@@ -245,7 +245,7 @@ async def test_an_answer_that_nobody_takes_is_not_kept(node: Node, monkeypatch: 
     size = 32 << 20
     monkeypatch.setattr(control, "LIMIT", 0.5)
 
-    def answer(data: bytes, asker: str, *, is_limited: bool) -> bytes:
+    def answer(data: bytes, asker: str, who: object) -> bytes:
         return bytes(size)
 
     monkeypatch.setattr(node._control, "_answer", answer)

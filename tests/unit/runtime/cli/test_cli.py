@@ -71,9 +71,11 @@ def listening(answer: Callable[[Answer], Answer | None], name: str = "one") -> G
     with FakeNode(answer, name) as node:
         thread = threading.Thread(target=node.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
-        yield node
-        node.shutdown()
-        thread.join()
+        try:
+            yield node
+        finally:
+            node.shutdown()
+            thread.join()
 
 
 def member(name: str, address: str, **more: Any) -> Answer:
@@ -172,11 +174,11 @@ def test_status_of_a_cluster_that_agrees() -> None:
 
 def test_a_member_that_hangs_is_told_apart_and_holds_up_nobody() -> None:
     with pair(lambda _: None) as (one, two):
-        shown = ringcast_("status", "--node", one.at, "--timeout", "0.2")
-        document = json.loads(ringcast_("status", "--node", one.at, "--timeout", "0.2", "--json").stdout)
+        shown = ringcast_("status", "--node", one.at, "--timeout", "1")
+        document = json.loads(ringcast_("status", "--node", one.at, "--timeout", "1", "--json").stdout)
         listed = ringcast_("actors", "--node", one.at, "--timeout", "0.2")
     assert shown.exit_code == listed.exit_code == 1
-    assert f"two ({two.at}): no answer within 0.2 s" in shown.output
+    assert f"two ({two.at}): no answer within 1 s" in shown.output
     assert [entry["answers"] for entry in document["nodes"]] == [True, False]
     assert not document["healthy"]
     assert "shop:Cart['ann']" in listed.output
@@ -184,10 +186,10 @@ def test_a_member_that_hangs_is_told_apart_and_holds_up_nobody() -> None:
 
 
 def test_differing_views_are_a_problem_once_there_was_time_to_spread(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.cli.commands.VIEW_PROPAGATION", 0.01)
+    monkeypatch.setattr("ringcast.runtime.cli.status.VIEW_PROPAGATION", 0.01)
     with pair(lambda status: status, number=4) as (one, two):
         result = ringcast_("status", "--node", one.at)
-        assert len(two.asked) == 2
+        assert [request["what"] for request in two.asked] == ["status", "status", "report"]
     assert result.exit_code == 1
     assert "the members do not agree: they are in the views l/3, l/4" in result.output
 
@@ -358,7 +360,7 @@ def test_no_multicast_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     """A partition is detected regardless of which half is discovered first."""
-    monkeypatch.setattr("ringcast.runtime.cli.commands.VIEW_PROPAGATION", 0.01)
+    monkeypatch.setattr("ringcast.runtime.cli.status.VIEW_PROPAGATION", 0.01)
     with (
         listening(lambda _: status_of("one", one.at, [member("one", one.at)])) as one,
         listening(lambda _: status_of("two", two.at, [member("two", two.at)], number=9), "two") as two,
@@ -373,3 +375,20 @@ def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.Monke
     document = json.loads(result.stdout)
     assert [entry["id"] for entry in document["nodes"]] == ["one", "two"]
     assert not document["agreed"]
+
+
+def test_actors_of_nodes_that_know_no_filters_are_filtered_by_the_command() -> None:
+    listed = {"total": 2, "actors": [actor("shop:Cart['bob']", mailbox=2), actor("shop:Cart['cy']", mailbox=9)]}
+    with pair(lambda _: listed) as (one, _):
+        command = "actors", "--node", one.at, "--timeout", "30", "--waiting", "1", "--sort", "waiting", "--json"
+        assert [row["mailbox"] for row in json.loads(ringcast_(*command).stdout)["actors"]] == [9, 2]
+        listed["total"] = 20_000
+        assert "cannot sort or filter" in json.loads(ringcast_(*command).stdout)["silent"][0]["reason"]
+
+
+def test_status_warns_of_an_upgrade_that_does_not_end() -> None:
+    with pair(lambda status: status | {"versions": {"ringcast": "2.0.0", "protocol": [1, 2]}}) as (one, _):
+        result = ringcast_("status", "--node", one.at, "--timeout", "30")
+    assert result.exit_code == 0
+    assert "version 1.2.3: one\nversion 2.0.0: two\n" in result.stdout
+    assert "Protocol versions 1 and 2 have been in use together" in result.stdout

@@ -53,6 +53,7 @@ async def test_actors_in_trouble_need_attention() -> None:
             await c.kill(node)
 
 
+@pytest.mark.slow
 @simulated
 async def test_nodes_in_trouble_need_attention() -> None:
     async with cluster(3, hosts=HOSTS) as c:
@@ -69,6 +70,7 @@ async def test_nodes_in_trouble_need_attention() -> None:
         await c.kill(0)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_store_needs_attention_until_it_works_again_and_a_stall_for_a_minute() -> None:
     class Flaky(MemoryStore):
@@ -108,6 +110,7 @@ async def test_old_and_faulty_members_do_not_spoil_the_overview() -> None:
             await asyncio.sleep(1)
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_overview_of_a_large_cluster_with_long_keys_is_bounded() -> None:
     async with cluster(1, hosts=HOSTS) as c:

@@ -1,15 +1,22 @@
 """A node's report: its counters, its sampled durations, and that measuring changes nothing else."""
 
 import asyncio
+import sys
+import time
 import traceback
+from collections import UserDict
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, cast
 
 import pytest
 
 from ringcast import Actor, CallTimeout, Node, Unreachable, WrongArguments, tell
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.reports import meter, shared_result, slices, timed
+from ringcast.runtime.node.watchdog import Stall
+from ringcast.runtime.reports import meter, shared_result, timed, walk
 from ringcast.runtime.reports.shapes import Report
 from ringcast.runtime.reports.validation import validator
+from ringcast.runtime.routing.node_calls import NodeCalls
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import Place, raised
 from tests.unit.runtime.reports.office import HOSTS, Clerk, Ledger, Printer, of_class, report
@@ -107,25 +114,52 @@ async def test_equal_warnings_are_counted_on_their_own_node(there: Place) -> Non
 
 
 async def test_actors_run_between_the_slices_of_a_report(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slices, "SLICE", 0.0)
-    for key in range(10 * slices.BATCH):
+    monkeypatch.setattr(walk, "SLICE", 0.0)
+    for key in range(10 * walk.BATCH):
         await here.node.ref(Clerk, key).ping()
-    walk, iterations = asyncio.create_task(here.node._reports.report()), 0
-    while not walk.done():
+    pending, iterations = asyncio.create_task(here.node._reports.report()), 0
+    while not pending.done():
         iterations += 1
         await asyncio.sleep(0)
     assert iterations > 10
-    assert of_class(walk.result(), "Clerk")["turns"] == 10 * slices.BATCH
+    assert of_class(pending.result(), "Clerk")["turns"] == 10 * walk.BATCH
 
 
 @pytest.mark.parametrize(("removed", "added"), [(range(0), 300), (range(100), 0), (range(900, 1000), 5)])
 def test_a_walk_meets_each_value_once_though_the_dict_changes(removed: range, added: int) -> None:
     items = {number: number for number in range(1000)}
-    walk = slices.batches(items)
-    met = next(walk) + next(walk)
+    pending = walk.batches(items)
+    met = next(pending) + next(pending)
     for number in removed:
         del items[number]
     items.update((number, number) for number in range(1000, 1000 + added))
-    met += [number for batch in walk for number in batch]
+    met += [number for batch in pending for number in batch]
     assert len(met) == len(set(met))
     assert set(met) >= items.keys()
+
+
+def test_no_part_of_a_node_replaces_the_verb_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Verbs(UserDict[str, object]):
+        def __setitem__(self, name: str, verb: object) -> None:
+            assert name not in self
+            super().__setitem__(name, verb)
+
+    def keep(*_: object) -> Verbs:
+        return verbs
+
+    verbs = Verbs()
+    monkeypatch.setattr(NodeCalls, "verbs", property(keep, cast("Any", keep)), raising=False)
+    Node(discovery=[])
+    assert {"observe", "report"} <= verbs.keys()
+
+
+async def test_another_thread_sees_the_line_that_blocks_the_loop(here: Place) -> None:
+    def watch() -> Stall:
+        while (stall := here.node._watchdog.stall()) is None:
+            time.sleep(0.01)
+        return stall
+
+    with ThreadPoolExecutor(1) as pool:
+        stall, line = pool.submit(watch).result(), sys._getframe().f_lineno
+    assert stall.at.endswith(f"test_report.py:{line}")
+    assert here.node._watchdog.longest_stall() > 0

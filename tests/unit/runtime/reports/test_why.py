@@ -18,6 +18,7 @@ def key_on(c: Cluster, number: int) -> int:
     return next(key for key in itertools.count() if c.owner(c.ref(Clerk, key)) is c.node(number))
 
 
+@pytest.mark.slow
 @simulated
 async def test_each_placement_is_explained_and_nothing_is_activated() -> None:
     async with cluster(3, hosts=HOSTS) as c:

@@ -1,4 +1,7 @@
-"""Walks over many activations in short slices, between which the event loop runs the actors."""
+"""Walks over many activations in short slices, between which the event loop runs the actors.
+
+Unlike the jobs of `flow.slices`, a walk only reads, so it needs no snapshot and can go by the clock.
+"""
 
 from __future__ import annotations
 

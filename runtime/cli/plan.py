@@ -1,0 +1,92 @@
+"""`ringcast plan`: watches a cluster's load, and predicts the effect of more nodes, fewer nodes or more messages."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sys
+
+import click
+
+from ..reports.cluster import ask_all
+from ..reports.planning import TURNS_LEAST, Observed, Plan, make_plan
+from ..reports.shapes import Report
+from ..reports.wording import counted, percent
+from .drain import find_member
+from .inquiry import Inquiry, NoAnswerError
+from .options import Number, QueryOptions, print_json, query_options, run
+from .tables import Figure, print_sentence, show
+
+REPORTS_MAX = 60
+
+
+@click.command()
+@query_options
+@click.option("--seconds", type=Number(1, 3600), default=10.0, show_default=True, help="How long to watch.")
+@click.option("--add", type=click.IntRange(0, 100), default=0, metavar="N", help="Predict the effect of N more nodes.")
+@click.option("--remove", multiple=True, metavar="NODE", help="Predict the effect of removing a node. Repeatable.")
+@click.option("--rate", type=Number(1, 10**12), help="Count the nodes needed for this many messages per second.")
+@click.option("--busy", type=Number(0.01, 1), default=0.7, show_default=True, help="Target loop load for --rate.")
+def plan(
+    options: QueryOptions, seconds: float, add: int, remove: tuple[str, ...], rate: float | None, busy: float
+) -> None:
+    """Predict the effect of adding or removing nodes.
+
+    Watches the current load and changes nothing. Exits with code 1 if a member gives no report, or if there were too
+    few messages to plan by.
+    """
+    inquiry = options.inquiry()
+    removed = {run(find_member(inquiry, wanted))["id"] for wanted in remove}
+    found = make_plan(run(_observe(inquiry, seconds)), add, removed, rate, busy)
+    if options.as_json:
+        print_json({"seconds": seconds, **found})
+    else:
+        _show(found, seconds, rate, busy)
+    if not found["enough"]:
+        sys.exit(1)
+
+
+async def _observe(inquiry: Inquiry, seconds: float) -> Observed:
+    members = await inquiry.roster()
+    observed = [(member, list[Report]()) for member in members]
+    steps = min(math.floor(seconds), REPORTS_MAX)
+    for step in range(steps + 1):
+        await asyncio.sleep(seconds / steps if step else 0)
+        answers = await ask_all(inquiry, members, Report, "report")
+        for (member, answer), (_, reports) in zip(answers, observed, strict=True):
+            if isinstance(answer, NoAnswerError):
+                raise NoAnswerError(f"a plan needs all members, but node {member['id']} gave no report: {answer}")
+            reports.append(answer)
+    return observed
+
+
+def _show(found: Plan, seconds: float, rate: float | None, busy: float) -> None:
+    moves = found["moves"]
+    columns = ("node", "msg/s", "keys", "loop busy", *(("keys after", "busy after") if moves else ()))
+    rows: list[list[object]] = []
+    for node in found["nodes"]:
+        parts = (node["share"], node["busy"], node["share_after"], node["busy_after"])
+        figures = (Figure("-" if part is None else percent(part)) for part in parts)
+        rows.append([node["id"], Figure("-" if node["rate"] is None else f"{node['rate']:,.0f}"), *figures])
+    show(columns, (row[: len(columns)] for row in rows))
+    print_sentence("")
+    if moves is not None:
+        least, most = map(percent, moves["keys_range"])
+        spread = "" if least == most else f" ({least} to {most}, depending on the new node ids)"
+        print_sentence(
+            f"{percent(moves['keys'])} of the keys move{spread}, and {percent(moves['actors'])} of the actors."
+        )
+        for name in moves["unhosted"]:
+            print_sentence(f"No remaining node hosts {name}.", "red")
+    if (needed := found["nodes_needed"]) is not None:
+        print_sentence(f"{rate:,.0f} messages a second need {counted(needed, 'node')} with loops {busy:.0%} busy.")
+    for one in found["saturated"]:
+        advice = "More nodes do not help it: divide its work among several keys."
+        print_sentence(f"{one['actor']} is itself {percent(one['busy'])} busy. {advice}", "yellow")
+    seen = f"{counted(found['turns'], 'message')} in {seconds:g} s"
+    if found["enough"]:
+        print_sentence(f"Based on {seen}.")
+    else:
+        print_sentence(
+            f"{seen} is too little to plan by: it takes {TURNS_LEAST:,}. Add load, or raise --seconds.", "red"
+        )

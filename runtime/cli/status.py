@@ -1,0 +1,148 @@
+"""`ringcast status`: whether the members answer and agree, and what needs attention."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from typing import cast
+
+import click
+
+from ..reports import attention
+from ..reports.cluster import ask_all
+from ..reports.rates import Load
+from ..reports.shapes import MemberRow, Report
+from .inquiry import Answer, Inquiry, NoAnswerError
+from .options import QueryOptions, print_json, query_options, run
+from .tables import print_line, print_sentence, show
+
+VIEW_PROPAGATION = 0.5
+"""Seconds to let a new view reach all members before differing views are reported."""
+UPGRADE_TIME = 3600.0
+"""Seconds for which members may speak different protocol versions before that needs attention."""
+
+Replies = list[tuple[Answer, Answer | NoAnswerError]]
+
+
+@click.command()
+@query_options
+def status(options: QueryOptions) -> None:
+    """Check the health of the cluster.
+
+    Shows whether each member responds and is ready, whether all agree on the membership, and what needs attention.
+    Exits with code 1 if the cluster is unhealthy or unreachable, an actor keeps failing, or the store fails.
+    """
+
+    async def ask() -> Answer:
+        inquiry = options.inquiry()
+        replies = await inquiry.everywhere("status")
+        if not _status(replies)["agreed"]:
+            await asyncio.sleep(VIEW_PROPAGATION)
+            replies = await inquiry.everywhere("status")
+        found = _status(replies)
+        return found | await _attention(inquiry, replies, found["agreed"])
+
+    found = run(ask())
+    if options.as_json:
+        print_json(found)
+    else:
+        _show_status(found)
+        _show_attention(found)
+    if not found["healthy"] or any(one["grave"] for one in found["attention"]):
+        sys.exit(1)
+
+
+async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer:
+    """Apply the overview's rules. Silence and agreement are judged by `replies`: a report may be a second old."""
+    members = [(cast("MemberRow", member), answer) for member, answer in replies]
+    reports = await ask_all(inquiry, [one for one, answer in members if isinstance(answer, dict)], Report, "report")
+    answers: list[tuple[MemberRow, Load | NoAnswerError]] = []
+    answers += [(member, answer) for member, answer in members if isinstance(answer, NoAnswerError)]
+    answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]
+    ready = {member["id"] for member, answer in replies if isinstance(answer, dict) and answer["ready"]}
+    findings = attention.of_cluster(answers, agreed) + _mixed_protocols(replies)
+    findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
+    shown = attention.ranked(findings)
+    return {"attention": shown, "attention_omitted": len(findings) - len(shown)}
+
+
+def _mixed_protocols(replies: Replies) -> list[attention.Attention]:
+    starts: dict[int, list[float]] = {}
+    for member, answer in replies:
+        if isinstance(answer, dict):
+            starts.setdefault(max(answer["versions"]["protocol"]), []).append(member["started_ms"] / 1000)
+    lasting = [str(protocol) for protocol, times in sorted(starts.items()) if time.time() - min(times) > UPGRADE_TIME]
+    what = f"Protocol versions {' and '.join(lasting)} have been in use together for more than an hour"
+    return [attention.finding("protocols", what, "Finish the upgrade, or roll it back.")] if lasting[1:] else []
+
+
+def _show_attention(found: Answer) -> None:
+    versions: dict[str, list[str]] = {}
+    for entry in found["nodes"]:
+        if entry["answers"]:
+            versions.setdefault(entry["versions"]["ringcast"], []).append(entry["id"])
+    if len(versions) > 1:
+        for version, nodes in sorted(versions.items()):
+            print_sentence(f"version {version}: {', '.join(nodes)}")
+    findings = [one for one in found["attention"] if one["rule"] not in ("silent", "disagree", "not_ready")]
+    if findings:  # `_show_status` has printed the others
+        print_line("")
+        print_sentence("Needs attention", "bold")
+    for one in findings:
+        print_sentence(one["what"], "red" if one["grave"] else "yellow", lead="! ")
+        print_sentence(one["detail"], lead="  ")
+    if found["attention_omitted"]:
+        print_line(f"and {found['attention_omitted']} more; see `ringcast top`")
+
+
+def _status(replies: Replies) -> Answer:
+    nodes: list[Answer] = []
+    for member, answer in replies:
+        entry: Answer = {"id": member["id"], "address": member["address"], "leaving": member["leaving"]}
+        if isinstance(answer, NoAnswerError):
+            entry |= {"answers": False, "reason": str(answer)}
+        else:
+            shown = {name: answer[name] for name in ("cluster", "pid", "ready", "view", "secret", "versions", "stats")}
+            shown["waits_for"] = answer.get("waits_for") or None  # earlier releases omit this field
+            entry |= {"answers": True, **shown, "members": len(answer["members"])}
+        nodes.append(entry)
+    answering = [entry for entry in nodes if entry["answers"]]
+    agreed = len({(entry["view"]["lineage"], entry["view"]["number"]) for entry in answering}) <= 1
+    return {
+        "cluster": answering[0]["cluster"] if answering else None,
+        "healthy": agreed and all(entry["answers"] and (entry["ready"] or entry["leaving"]) for entry in nodes),
+        "agreed": agreed,
+        "nodes": nodes,
+    }
+
+
+def _show_status(found: Answer) -> None:
+    columns = ("node", "address", "answers", "view", "members", "actors", "calls", "links", "dead letters")
+    rows: list[tuple[object, ...]] = []
+    for entry in found["nodes"]:
+        row: tuple[object, ...] = (entry["id"], entry["address"])
+        if entry["answers"]:
+            counts = (entry["stats"].get(name) for name in ("actors", "calls", "links_up", "dead_letters"))
+            row += (_answers(entry), entry["view"]["number"], entry["members"], *counts)
+        else:
+            row += (False,)
+        rows.append(row + (None,) * (len(columns) - len(row)))
+    show(columns, rows, optional=("links", "members", "calls"))
+    silent = [entry for entry in found["nodes"] if not entry["answers"]]
+    views = sorted({f"{e['view']['lineage']}/{e['view']['number']}" for e in found["nodes"] if e["answers"]})
+    for entry in silent:
+        print_line(f"{entry['id']} ({entry['address']}): {entry['reason']}", bad=True)
+    for entry in found["nodes"]:
+        if entry["answers"] and entry["waits_for"]:
+            print_line(f"{entry['id']} ({entry['address']}) waits for {entry['waits_for']}", bad=True)
+    if not found["agreed"]:
+        print_line(f"the members do not agree: they are in the views {', '.join(views)}", bad=True)
+    elif views:
+        count = len(found["nodes"])
+        what = "1 member, in" if count == 1 else f"{count} members, agreed on"
+        print_line(f"cluster {found['cluster']}: {what} view {views[0]}")
+
+
+def _answers(entry: Answer) -> bool | str:
+    return entry["ready"] or ("leaving" if entry["leaving"] else "not ready")

@@ -1,0 +1,102 @@
+"""`ringcast top`: the refresh loop and the keyboard. `top_screen` draws the tables."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import signal
+import sys
+import termios
+import tty
+from collections.abc import Callable, Iterator
+
+import click
+from rich.live import Live
+
+from ..reports.observer import Observer
+from ..reports.shared_result import KEPT
+from .inquiry import NoAnswerError
+from .options import Number, QueryOptions, print_json, query_options, run
+from .tables import console
+from .top_screen import Screen
+
+ESCAPE_SEQUENCE = re.compile(rb"\x1b[\[O][0-?]*[@-~]")
+QUIT_KEYS = (b"\x1b", b"\x04", b"")
+"""Esc on its own (arrow keys send more bytes), Ctrl-D, and the end of input."""
+
+
+@click.command()
+@query_options
+@click.option("--every", type=Number(0.1, 60), default=2.0, show_default=True, help="Seconds between updates.")
+@click.option("--once", is_flag=True, help="Print one result and exit.")
+def top(options: QueryOptions, every: float, once: bool) -> None:
+    """Watch the load on nodes, actor classes and queues.
+
+    Keys: n nodes, c classes, q queues, t tasks and topics, s sort by the next column, Esc exit.
+
+    If the output is not a terminal, prints the tables once, and exits with code 1 if a member does not respond. With
+    --json, prints one document per line until interrupted.
+    """
+    observer = Observer(options.inquiry())
+    with contextlib.suppress(KeyboardInterrupt):
+        if options.as_json or once or not (sys.stdout.isatty() and sys.stdin.isatty()):
+            sys.exit(run(_print(observer, options.as_json, every if options.as_json and not once else None)))
+        run(_watch(observer, every))
+
+
+async def _print(observer: Observer, as_json: bool, every: float | None) -> int:
+    await observer.overview()  # rates need two reports
+    await asyncio.sleep(KEPT)
+    while True:
+        overview = await observer.overview()
+        if as_json:
+            print_json(overview)
+        else:
+            console().print(Screen(overview).everything(console().width))
+        if every is None:
+            return int(any(node["state"] == "silent" for node in overview["nodes"]))
+        await asyncio.sleep(every)
+
+
+async def _watch(observer: Observer, every: float) -> None:
+    screen, loop = Screen(await observer.overview()), asyncio.get_running_loop()
+    live = Live(screen, console=console(), screen=True, auto_refresh=False)
+
+    async def update() -> None:
+        await asyncio.sleep(KEPT)
+        while True:
+            try:
+                screen.overview, screen.trouble = await observer.overview(), None
+            except NoAnswerError as error:
+                screen.trouble = str(error)
+            live.refresh()
+            await asyncio.sleep(every)
+
+    def pressed(keys: bytes) -> None:
+        if keys in QUIT_KEYS or keys.endswith(QUIT_KEYS[0]):
+            updating.cancel()
+        for key in ESCAPE_SEQUENCE.sub(b"", keys).decode(errors="ignore"):
+            screen.press(key)
+        live.refresh()
+
+    updating = asyncio.create_task(update())
+    loop.add_signal_handler(signal.SIGTERM, updating.cancel)  # so that the terminal is restored
+    loop.add_signal_handler(signal.SIGWINCH, live.refresh)
+    with _keyboard(loop, pressed), live, contextlib.suppress(asyncio.CancelledError):
+        await updating
+
+
+@contextlib.contextmanager
+def _keyboard(loop: asyncio.AbstractEventLoop, pressed: Callable[[bytes], None]) -> Iterator[None]:
+    """Pass key presses to `pressed` at once and without echo."""
+    terminal = sys.stdin.fileno()
+    settings = termios.tcgetattr(terminal)
+    tty.setcbreak(terminal)
+    loop.add_reader(terminal, lambda: pressed(os.read(terminal, 64)))
+    try:
+        yield
+    finally:
+        loop.remove_reader(terminal)
+        termios.tcsetattr(terminal, termios.TCSADRAIN, settings)

@@ -1,0 +1,92 @@
+"""The audit log: who was admitted or refused, and who drained, dissolved, rotated or issued what.
+
+Each event is one line of JSON. It is appended to the file in ``RINGCAST_AUDIT_LOG`` (``-`` for stderr), and passed to
+the handlers of the standard library's logger ``ringcast.audit``. With neither, nothing is recorded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import socket
+import sys
+from datetime import UTC, datetime
+from time import monotonic
+
+from ringcast.errors import ConfigError
+from ringcast.logger import get_logger
+
+from .variables import variable
+
+REFUSALS_MAX, PERIOD = 100, 60.0
+"""Strangers can cause refusals at will, so a process records at most this many of each event in this many seconds."""
+TEXT_MAX = 500
+
+_logger = logging.getLogger("ringcast.audit")
+_periods: dict[str, tuple[float, int]] = {}
+"""For each limited event, the start of its current period and its count in that period."""
+
+
+def audit(event: str, **fields: object) -> None:
+    """Record an event. Fields that are None are left out, and all but numbers become text. Never raises."""
+    path = variable("RINGCAST_AUDIT_LOG")
+    if path is None and not _logger.handlers:
+        return
+    entry: dict[str, object] = {"time": datetime.now(UTC).isoformat(timespec="milliseconds"), "event": event}
+    for name, value in fields.items():
+        if value is not None:
+            entry[name] = value if isinstance(value, int) else str(value)[:TEXT_MAX]
+    line = json.dumps(entry)
+    record = _logger.makeRecord(_logger.name, logging.INFO, __file__, 0, line, (), None, extra={"audit": entry})
+    for handler in _logger.handlers:  # regardless of log levels, and without the root logger's handlers
+        with contextlib.suppress(Exception):
+            handler.handle(record)
+    try:
+        _append(path, line + "\n")
+    except OSError as error:
+        log = get_logger("ringcast").bind(node=fields.get("node"))
+        log.error("the audit log cannot be written", error=str(error), entry=line)
+
+
+def audit_refusal(event: str, **fields: object) -> None:
+    """Record a refusal, within the rate limit. The first one of a period has ``skipped`` if some were left out."""
+    now = monotonic()
+    began, count = _periods.get(event, (now, 0))
+    skipped = 0
+    if not 0 <= now - began < PERIOD:
+        began, count, skipped = now, 0, max(count - REFUSALS_MAX, 0)
+    _periods[event] = began, count + 1
+    if count < REFUSALS_MAX:
+        audit(event, **fields, skipped=skipped or None)
+
+
+def check_audit_log() -> None:
+    """Create the configured file.
+
+    Raises:
+        ConfigError: If it cannot be written.
+    """
+    try:
+        _append(variable("RINGCAST_AUDIT_LOG"), "")
+    except OSError as error:
+        raise ConfigError(f"RINGCAST_AUDIT_LOG cannot be written: {error}; name a writable file, or -") from None
+
+
+def operator() -> str:
+    """Return ``user@host`` for the person who runs a command, as the environment states it."""
+    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid {os.getuid()}"
+    return f"{user}@{socket.gethostname()}"
+
+
+def _append(path: str | None, text: str) -> None:
+    """Append in one write to a freshly opened file, so that processes can share it and it can be rotated."""
+    if path == "-":
+        sys.stderr.write(text)
+    elif path is not None:
+        file = os.open(os.path.expanduser(path), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
+        try:
+            os.write(file, text.encode())
+        finally:
+            os.close(file)

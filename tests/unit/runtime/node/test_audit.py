@@ -1,0 +1,95 @@
+"""The audit log, written by real nodes, clients and commands."""
+
+import json
+import logging
+import logging.handlers
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import ConfigError, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds
+from ringcast.security import audit
+from ringcast.security.credential import issue
+from ringcast.security.secret import Secret, new_key
+from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.outside import Cart, outside
+from tests.unit.runtime.places import eventually
+
+
+@pytest.fixture
+def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("RINGCAST_AUDIT_LOG", str(tmp_path / "audit.jsonl"))
+    monkeypatch.setenv("SUDO_USER", "ann")
+    monkeypatch.setattr(audit, "_periods", {})
+    return tmp_path / "audit.jsonl"
+
+
+def events(log: Path, name: str) -> list[dict[str, Any]]:
+    return [entry for entry in map(json.loads, log.read_text().splitlines()) if entry["event"] == name]
+
+
+async def ringcast(*words: object) -> int:
+    return (await invoke(*words)).exit_code
+
+
+async def test_admissions_and_refusals(log: Path, tmp_path: Path) -> None:
+    other = Secret((new_key(time.time()),))
+    async with outside(tmp_path, remote=False) as site:
+        async with site.client(credential=site.credential(allow=["Closed.*"])) as client:
+            with pytest.raises(NotAllowed):
+                await client.ref(Cart, "a\nb").add()
+        with pytest.raises(RingcastError):
+            async with site.client(credential=issue(other, site.cluster, "client", "eve", now=time.time(), ttl=600)):
+                pass
+        with pytest.raises(HandshakeRefused):
+            await Node(
+                cluster=site.cluster, secret=other.render().encode(), discovery=[Seeds([site.owner.address])]
+            ).start()
+        await eventually(lambda: bool(events(log, "node refused") and events(log, "client refused")), 30)
+    [admitted], [refused] = events(log, "client admitted"), events(log, "call refused")
+    assert admitted["who"] == refused["who"] == f"client web of cluster {site.cluster!r}"
+    assert {events(log, name)[0]["address"] for name in ("client admitted", "client refused", "node refused")} == {
+        "127.0.0.1"
+    }
+    assert [entry["who"] for entry in events(log, "node admitted")] == [site.owner.id]
+
+
+@pytest.mark.slow
+async def test_what_operators_do_and_what_limited_nodes_may_not(log: Path, tmp_path: Path) -> None:
+    async with outside(tmp_path, remote=True) as site:
+        limited, known = tmp_path / "limited", ["--cluster", site.cluster, "--secret", tmp_path / "secret"]
+        at = [*known, "--node", site.gateway.address, "--timeout", 30]
+        await ringcast(
+            "secret", "issue", *known, "--role", "node", "--name", "edge", "--allow", "A.*", "--out", limited
+        )
+        for command, code in ((["tree"], 1), (["why", "Cart[1]"], 1), (["status"], 0)):
+            assert await ringcast(*command, *at, "--secret", limited) == code
+        assert {entry["reason"].split()[-1] for entry in events(log, "command refused")} == {"tree", "actor", "report"}
+        assert await ringcast("secret", "rotate", *at) == await ringcast("drain", site.owner.id, *at) == 0
+        await eventually(lambda: bool(events(log, "keys changed") and events(log, "node left")), 30)
+        assert await ringcast("dissolve", site.gateway.id, "--yes", *at) == 0
+    for name in ("credential issued", "secret rotated", "node drained", "node dissolved"):
+        [entry] = events(log, name)
+        assert entry["by"].startswith("ann@")
+    assert events(log, "node drained")[0]["node"] == site.owner.id
+
+
+def test_a_flood_of_refusals_is_bounded_and_counted(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(audit.REFUSALS_MAX + 7):
+        audit.audit_refusal("client refused", reason="\n\ud800" * 1000)
+    monkeypatch.setattr(audit, "PERIOD", 0.0)
+    audit.audit_refusal("client refused")
+    assert [entry.get("skipped") for entry in events(log, "client refused")] == [None] * audit.REFUSALS_MAX + [7]
+    assert log.stat().st_mode & 0o077 == 0
+
+
+def test_a_handler_gets_events_though_the_file_cannot_be_written(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    log.mkdir()
+    with pytest.raises(ConfigError, match="RINGCAST_AUDIT_LOG cannot be written"):
+        Node()
+    handler = logging.handlers.BufferingHandler(10)
+    monkeypatch.setattr(logging.getLogger("ringcast.audit"), "handlers", [handler])
+    audit.audit("node drained", by="100%s")
+    assert [json.loads(record.getMessage())["by"] for record in handler.buffer] == ["100%s"]

@@ -1,0 +1,82 @@
+"""Plans, compared with what then happens in a simulated cluster."""
+
+import asyncio
+import copy
+
+import pytest
+
+from ringcast import Node, tell
+from ringcast.runtime.reports.planning import Observed, make_plan, predict, saturated
+from ringcast.runtime.reports.rates import Load
+from ringcast.runtime.reports.shapes import Report
+from ringcast.testing import Cluster, cluster, simulated
+from tests.unit.runtime.reports.office import HOSTS, Clerk, report
+
+KEYS, BUSY_PER_TURN = 1000, 0.0018
+
+
+async def observe(c: Cluster) -> Observed:
+    """Call each key once. Virtual turns take no time, so the loop's CPU time is derived from their number."""
+
+    async def call_all(node: Node) -> None:
+        await asyncio.gather(*(node.ref(Clerk, key).ping() for key in range(KEYS)))
+
+    members = {member["id"]: member for member in c.node(0).node._reports.member_rows()}
+    await asyncio.sleep(1)
+    reports = {node.id: [await report(node)] for node in c.running}
+    await c.node(0).run(call_all)
+    await asyncio.sleep(1)
+    for node in c.running:
+        [before], after = reports[node.id], copy.copy(await report(node))
+        after["loop_cpu_seconds"] = before["loop_cpu_seconds"] + Load(before, after).rate * BUSY_PER_TURN
+        reports[node.id].append(after)
+    return [(members[node], both) for node, both in reports.items()]
+
+
+def owners(c: Cluster) -> tuple[str, ...]:
+    kinds = c.node(0).node._kinds
+    return kinds.owners(kinds.named("office:Clerk"))
+
+
+@simulated
+async def test_removing_and_adding_a_node_go_as_planned() -> None:
+    async with cluster(4, hosts=HOSTS) as c:
+        fourth, owners_of_four, four = c.node(3).id, owners(c), await observe(c)
+        await c.leave(3)
+        await c.settled()
+        moved = sum(old != new for old, new in zip(owners_of_four, owners(c), strict=True)) / 1024
+        three = await observe(c)
+
+    fewer, more = make_plan(four, 0, [fourth], None, 0.7), make_plan(three, 1, [], 10_000, 0.7)
+    assert fewer["moves"] == {
+        "keys": moved,
+        "keys_range": [moved] * 2,
+        "actors": pytest.approx(moved, abs=0.05),
+        "unhosted": [],
+    }
+    loads = {member["id"]: Load(*reports) for member, reports in three}
+    assert predict([member for member, _ in three], loads, [fourth], []).keys == moved
+    for planned, real in ((fewer, more), (more, fewer)):
+        after = [node["busy_after"] for node in planned["nodes"]]
+        assert after == pytest.approx([node["busy"] for node in real["nodes"]], abs=0.15)
+    assert (more["enough"], more["nodes_needed"], more["saturated"]) == (True, 26, [])
+    assert make_plan(three, 0, loads, None, 0.7)["moves"]["unhosted"] == ["office:Clerk"]  # type: ignore[index]
+
+
+@simulated
+async def test_actors_that_are_nearly_always_busy_are_named() -> None:
+    async def feed(node: Node) -> None:
+        for _ in range(10):
+            await tell(node.ref(Clerk, "hot").work, 0.09)
+            await tell(node.ref(Clerk, "warm").work, 0.05)
+            await asyncio.sleep(0.1001)
+
+    async with cluster(1, hosts=HOSTS) as c:
+        for _ in range(2):
+            await tell(c.ref(Clerk, "stuck").work, 6)
+        reports: list[Report] = []
+        for _ in range(5):
+            await c.node(0).run(feed)
+            reports.append(await report(c.node(0)))
+    found = {one["actor"]: one["busy"] for one in saturated("node", reports)}
+    assert found == pytest.approx({"office:Clerk['hot']": 0.9, "office:Clerk['stuck']": 1.0}, abs=0.05)
