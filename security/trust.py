@@ -24,6 +24,7 @@ from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger
 
+from .audit import audit
 from .channels import ALPN, CLIENTS
 from .contexts import client_side, server_side
 from .credential import Credential, is_credential, sni_name, without
@@ -334,6 +335,8 @@ class Trust:
         changed = material.accepted != self._material.accepted or material.signing != self._material.signing
         self._material, self._identity, self._contexts = material, identity, {}
         what = "the keys of the secret have changed" if changed else "certificate renewed"
+        if changed:
+            audit("keys changed", node=self.node_id, signs=self.signing, accepts=" ".join(self.accepted))
         self._log.info(what, signs=self.signing, accepts=self.accepted)
         self._expiry_logged = False
         return True

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringcast.errors import ConfigError, HandshakeRefused
 
+from ...security.audit import audit_refusal
 from ...security.trust import Trust
 from ..messages.codec import PROTOCOL
 from ..messages.membership import Refused
@@ -58,6 +59,7 @@ class StrangerLog:
             return
         self._counts["handshakes_refused"] += 1
         if address is None:
+            audit_refusal("node refused", node=self._trust.node_id, address=link.host, reason=link.objection)
             self._log_once(link.host, "a connection was refused", host=link.host, reason=str(link.objection))
             return
         self._refuse(

@@ -459,7 +459,7 @@ class ClientLink(Link):
 
     def _refuse_call(self, frame: CallFrame, error: RingcastError) -> None:
         if isinstance(error, NotAllowed):
-            self.gateway.guard.refused += 1
+            self.gateway.guard.note_refusal(self.client, error)
             self.log.debug("a call was refused", client=self.client.name, reason=str(error))
         self.grant_one(frame.class_name, frame.key, frame.node)
         if frame.number:

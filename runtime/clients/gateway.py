@@ -24,6 +24,7 @@ from ringcast.clock import monotonic, unix_time
 from ringcast.errors import HandshakeRefused
 from ringcast.logger import get_logger
 
+from ...security.audit import audit, audit_refusal
 from ...security.channels import CLIENTS
 from ...security.identity import Identity
 from ..links.revocation import Review, refusal, withdraw
@@ -154,6 +155,7 @@ class Gateway:
     def _refuse_connection(self, connection: Connection, error: HandshakeRefused) -> None:
         self._handshakes.discard(connection)
         self.log.warning("refused a client", reason=str(error))
+        audit_refusal("client refused", **self._audited(connection), reason=error)
         if connection.transport is not None:
             connection.transport.write(framed({"refused": str(error)}))
         connection.close()
@@ -194,6 +196,7 @@ class Gateway:
         link.up(connection, self.codec, limit)
         link.send_frame([wire.AUTHORITIES, self._authorities])
         link.expire_at(end)
+        audit("client admitted", **self._audited(connection))
         self.log.info("client connected", client=str(identity), clients=len(self.links))
 
     def _renew(self, tokens: object, client: Identity, end: float) -> None:
@@ -206,7 +209,12 @@ class Gateway:
                 for call in list(link.under_way):
                     self._reauthorize(link, call)
 
+    def _audited(self, connection: Connection) -> dict[str, object]:
+        return {"node": self.trust.node_id, "who": connection.identity, "address": connection.peer_host}
+
     def _ended(self, connection: Connection, why: str) -> None:
+        if connection in self._handshakes:
+            audit_refusal("client refused", **self._audited(connection), reason=why)
         self._handshakes.discard(connection)
         link = connection.link
         if isinstance(link, ClientLink):

@@ -27,6 +27,7 @@ from ringcast.values import dataclass
 from ...actors.ref import display, unknown_messages
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
+from ...security.audit import audit_refusal
 from ...security.identity import NODE, Identity
 from ...security.patterns import allows_names, last_part
 from ..transport import frames as wire
@@ -81,11 +82,17 @@ class Guard:
         self.refused = 0
         self.open_verbs: set[str] = set()
         """Verbs that limited nodes may use. Each gets the link as its first argument, and must call `check` itself."""
+        self._node_id = node_id
         self._cluster = cluster
         self._authorize = authorize
         self.review: Review | None = None
         """Re-authorizes the pending calls of other nodes. Created when the first peer connects."""
         self._log = get_logger("ringcast").bind(node=node_id)
+
+    def note_refusal(self, caller: Identity, error: NotAllowed) -> None:
+        """Count a refused call, and record it in the audit log."""
+        self.refused += 1
+        audit_refusal("call refused", node=self._node_id, who=caller, reason=error)
 
     def check(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
         """Check a message against the caller's credential and the hook.
@@ -210,7 +217,7 @@ class HookFilter:
     def _refuse(self, frame: list[Any], error: NotAllowed) -> None:
         """Return the message's credit to the peer, and send it the error."""
         link, code = self._link, frame[0]
-        self._guard.refused += 1
+        self._guard.note_refusal(self._caller, error)
         if code == wire.FOR_CLIENT:
             link.grant(unknown_messages(frame[2], "?"), frame[4], 1)
             link.refuse(frame[1], self._seals.error(error))

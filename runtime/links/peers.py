@@ -27,6 +27,7 @@ from ...actors.naming import main_module_name
 from ...discovery.member import View
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import fail_fast
+from ...security.audit import audit_refusal
 from ...security.channels import LINKS
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import explained, has_expired
@@ -417,6 +418,9 @@ class Peers:
         self._refused += 1
         assert connection.transport is not None
         address = connection.transport.get_extra_info("peername")
+        audit_refusal(
+            "node refused", node=self.trust.node_id, who=connection.identity, address=connection.peer_host, reason=error
+        )
         self.log.warning("refused a connection", address=address, reason=str(error))
         connection.transport.write(framed({"refused": str(error)}))
         connection.close()

@@ -77,7 +77,7 @@ def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: s
     try:
         guard.check(caller, class_name, key, method)
     except NotAllowed as error:
-        guard.refused += 1
+        guard.note_refusal(caller, error)
         ended = NotAllowed(f"{error}; it was under way, and has been ended")
         ended.certainty = MAYBE_EXECUTED
         return ended

@@ -7,11 +7,14 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, View
+from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, MemberJoined, MemberLeft, MemberLost, View
 from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
+from ...security.audit import audit
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
+
+_AUDITED: dict[type, str] = {MemberJoined: "node admitted", MemberLeft: "node left", MemberLost: "node lost"}
 
 
 class ClusterEvents:
@@ -49,7 +52,7 @@ class ClusterEvents:
             on_lease=lambda: self.from_thread(parts.lease_watch.leased),
             on_fence=lambda why, me: self.from_thread(self._fence, me),
             on_view=lambda view: self.from_thread(self._install, view),
-            on_event=lambda event: self.from_thread(on_event, event),
+            on_event=lambda event: self.from_thread(self._publish, event),
             on_connection=lambda sock, channel: self.from_thread(on_connection, sock, channel),
             on_failure=lambda error: self.from_thread(on_failure, error),
             admission=admission_of(config),
@@ -69,6 +72,11 @@ class ClusterEvents:
         """Call `function` on the application's event loop, unless that loop is closed."""
         with contextlib.suppress(RuntimeError):
             self._parts.host.loop.call_soon_threadsafe(function, *args)
+
+    def _publish(self, event: Event) -> None:
+        if isinstance(event, MemberJoined | MemberLeft | MemberLost):
+            audit(_AUDITED[type(event)], node=self._parts.node_id, who=event.member.id, address=event.member.address)
+        self._on_event(event)
 
     def _install(self, view: View) -> None:
         if self._parts.host.ended is not None:

@@ -38,6 +38,7 @@ from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, Member, View, ViewChanged
 from ...discovery.sources.source import Source
+from ...security.audit import check_audit_log
 from ...security.channels import CLIENTS, CONTROL, LINKS
 from ...security.material import Certificates
 from ...security.secret import Where
@@ -164,6 +165,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         if authorize is not None and not callable(authorize):
             raise ConfigError(f"authorize={authorize!r}: it takes a function of the caller, the actor and the method")
         set_up_logs()
+        check_audit_log()
         self._authorize = authorize
         self._options = options(
             cluster,
@@ -239,10 +241,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         )
         self._membership = self._cluster_events.membership
         self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
-        self._reports = Reports(
-            self, host, parts.lifecycle, parts.store, parts.system, self._membership, self._watchdog.longest_stall
-        )
-        self._reports.sections["tasks"] = parts.tasks.snapshot
+        self._reports = Reports(self, parts, self._membership, self._watchdog.longest_stall)
         self._watchdog.on_beat = self._reports.mark
         self._control = Control(self, host, self._reports, self._trust, self._membership, config)
 

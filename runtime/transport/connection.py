@@ -74,6 +74,8 @@ class Connection(asyncio.Protocol):
         self._limits = limits
         self.transport: asyncio.Transport | None = None
         self.link: Receiver | None = None
+        self.peer_host: str | None = None
+        """The IP address that an accepted connection came from."""
         self.identity: Identity | None = None
         """The peer's authenticated identity; None without TLS."""
         self.error: Exception | None = None

@@ -55,6 +55,7 @@ class PendingHandshakes:
             is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_member_host(host)
         except OSError:  # the peer has already disconnected
             host, is_near = "", False
+        connection.peer_host = host
         crowded = self._pending.add(connection, origin_of(host), is_near=is_near)
         self._sockets[connection] = sock
         if crowded is not None:

@@ -49,7 +49,7 @@ def shaking(node: Node, channel: bytes) -> int:
     counts: dict[bytes, Callable[[], int]] = {
         LINKS: lambda: len(list(node._parts.peers._greeting)),
         CLIENTS: lambda: len(list(node._parts.gateway._handshakes)),
-        CONTROL: lambda: len(node._control._shaking),
+        CONTROL: lambda: len(node._control._handshakes),
     }
     return counts[channel]()
 
