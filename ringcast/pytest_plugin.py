@@ -1,4 +1,4 @@
-"""The pytest plugin: seeds for simulated tests, and an isolated data folder.
+"""The pytest plugin: a node as a fixture, seeds for simulated tests, and an isolated data folder.
 
 pytest --ringcast-seeds=100                     run each `ringcast.testing.simulated` test with 100 seeds
 pytest --ringcast-seed=17 -k test_of_that_name  replay a failure
@@ -12,16 +12,73 @@ store even if they belong to different clusters.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import shutil
 import tempfile
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Generator
 from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+if TYPE_CHECKING:
+    from .runtime.node.node import Node
+    from .runtime.stores import Store
+
 _FOLDER, _GROUP = "RINGCAST_TEST_DATA", "RINGCAST_GROUP"
+_ASYNCIO_FIXTURES = "ringcast_asyncio_fixtures"
 _before = pytest.StashKey[dict[str, str | None]]()
+
+
+@pytest.fixture
+def ringcast_store() -> Store:
+    """Provide the empty in-memory store of `ringcast_node`. Give it to a later node to test a restart."""
+    from .runtime.stores import MemoryStore
+
+    return MemoryStore()
+
+
+@pytest.fixture
+def ringcast_options() -> dict[str, Any]:
+    """Provide further `Node` arguments for `ringcast_node`. Override or parametrize this fixture."""
+    return {}
+
+
+@pytest.fixture
+def ringcast_node(request: pytest.FixtureRequest, ringcast_store: Store, ringcast_options: dict[str, Any]) -> Node:
+    """Provide a started node that is alone and stores in memory, on the loop of pytest-asyncio or anyio."""
+    runner = "anyio" if "anyio_backend" in request.fixturenames else "asyncio"
+    if runner == "asyncio" and not request.config.pluginmanager.has_plugin(_ASYNCIO_FIXTURES):
+        pytest.fail("ringcast_node needs an event loop: install pytest-asyncio, or use @pytest.mark.anyio", False)
+    node: Node = request.getfixturevalue(f"_ringcast_{runner}_node")
+    return node
+
+
+def _node_fixture() -> Any:
+    """Return a new fixture function, because pytest-asyncio marks the one that it is given."""
+
+    async def run_node(ringcast_store: Store, ringcast_options: dict[str, Any]) -> AsyncIterator[Node]:
+        from .runtime.node.node import Node
+
+        alone: dict[str, Any] = {"discovery": [], "listen": "127.0.0.1:0", "store": ringcast_store}
+        async with Node(**alone | ringcast_options) as node:
+            yield node
+
+    return run_node
+
+
+_ringcast_anyio_node = pytest.fixture(_node_fixture(), name="_ringcast_anyio_node")
+
+
+def _register_asyncio_fixtures(plugins: pytest.PytestPluginManager) -> None:
+    runner = plugins.get_plugin("asyncio") or plugins.get_plugin("pytest_asyncio.plugin")
+    if (fixture := getattr(runner, "fixture", None)) is not None:
+        scope = {"loop_scope": "function"} if "loop_scope" in inspect.signature(fixture).parameters else {}  # from 0.24
+        fixtures = ModuleType(_ASYNCIO_FIXTURES)
+        vars(fixtures)["node"] = fixture(_node_fixture(), name="_ringcast_asyncio_node", **scope)
+        plugins.register(fixtures)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,6 +100,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
     from .security.private import INSTEAD, usual_data
 
+    _register_asyncio_fixtures(config.pluginmanager)
     config.stash[_before] = {name: os.environ.get(name) for name in (_FOLDER, _GROUP)}
     folder = Path(tempfile.mkdtemp(prefix="ringcast-tests-"))
     with contextlib.suppress(ConfigError):  # without a home directory there is no data folder to protect

@@ -11,6 +11,7 @@ test runner.
 from __future__ import annotations
 
 import contextlib
+import datetime
 import os
 import random
 import secrets
@@ -45,6 +46,7 @@ from ..stores import sqlite
 from ..tasks import engine
 from ..tasks.hardware import Hardware, hardware
 from ..tasks.pool import WorkerPool
+from .dates import date_classes
 from .disk import VirtualFolder
 from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread
 from .workers import CORES, MEMORY, VirtualPool
@@ -70,7 +72,7 @@ def _resolved(value: object) -> object:
     if type(value) is _LAZY_IMPORT:
         # Only the repr, "<lazy_import 'time.monotonic'>", reveals the target without importing it.
         package = repr(value).split("'")[1].partition(".")[0]
-        if any(package == module.__name__ for module in SIMULATED_MODULES):
+        if any(package == module.__name__ for module in (*SIMULATED_MODULES, datetime)):
             with contextlib.suppress(ImportError):  # raised again where the program uses the name
                 return cast("Any", value).resolve()
     return value
@@ -108,6 +110,10 @@ class Substitutes:
         self._replaced: list[tuple[dict[str, Any], str, Any]] = []
         self._seen: set[int] = set()
         self._table = self._made(log, profile)
+        # ringcast's own modules keep the real classes: the codec and certificates depend on their identity.
+        dates = date_classes(self._table[id(time.time)][1])
+        pairs = [(datetime, ModuleProxy(datetime, dates)), *((getattr(datetime, name), dates[name]) for name in dates)]
+        self._application_table = self._table | {id(pair[0]): pair for pair in pairs}
 
     def _made(self, log: Callable[..., None], profile: Profile) -> dict[int, tuple[Any, Any]]:
         world, entropy = self._world, self._entropy
@@ -210,7 +216,6 @@ class Substitutes:
     def install(self) -> None:
         """Patch the modules that are not patched yet."""
         theirs = {*self._modules, *defined_modules()}
-        table = self._table
         for name, module in list(sys.modules.items()):
             if (
                 id(module) in self._seen
@@ -220,6 +225,7 @@ class Substitutes:
                 continue
             self._seen.add(id(module))
             names = vars(module)
+            table = self._table if name.startswith(PATCHED_PREFIX) else self._application_table
             for key, value in list(names.items()):
                 real = _resolved(value)
                 found = table.get(id(real))

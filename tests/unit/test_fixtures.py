@@ -1,0 +1,33 @@
+"""The fixtures of the pytest plugin, in a project without configuration."""
+
+import pytest
+
+pytest_plugins = ["pytester"]
+
+TESTS = """
+import pytest
+from ringcast import DurableActor
+
+class Tally(DurableActor[int], name="fixtures.Tally"):
+    async def add(self):
+        self.state += 1
+        return self.state
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+@pytest.mark.{runner}
+@pytest.mark.parametrize("ringcast_options", [dict(labels=dict(zone=zone)) for zone in "ab"])
+async def test_each_begins_empty(ringcast_node, ringcast_options):
+    assert await ringcast_node.ref(Tally, "t").add() == 1
+    assert [dict(member.labels) for member in ringcast_node.members] == [ringcast_options["labels"]]
+"""
+
+
+@pytest.mark.slow
+def test_each_test_gets_a_node_on_its_own_loop(pytester: pytest.Pytester) -> None:
+    for runner in ("asyncio", "anyio"):
+        source = TESTS.format(runner=runner).replace("fixtures.", f"{runner}.")
+        (pytester.path / f"test_{runner}.py").write_text(source)
+    pytester.runpytest_subprocess().assert_outcomes(passed=4)
