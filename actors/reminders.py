@@ -6,14 +6,23 @@ node could fire on time is *missed*.
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime, tzinfo
 from typing import Literal, get_args
+from zoneinfo import ZoneInfo
 
 from ringcast.values import dataclass
 
-__all__ = ["At", "Every", "Misfire"]
+__all__ = ["At", "Cron", "Every", "Misfire", "Schedule"]
 
 Misfire = Literal["once", "skip", "all"]
+
+_NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,3 +71,59 @@ class Every:
             raise TypeError(f"Every({self.seconds!r}): it takes seconds greater than 0")
         if self.misfire not in get_args(Misfire):
             raise TypeError(f'Every(misfire={self.misfire!r}): it takes "once", "skip" or "all"')
+
+
+@dataclass(frozen=True, slots=True)
+class Cron:
+    """A schedule by time of day, date and weekday, for `Context.remind` and `Context.every`.
+
+    ``Cron("30 9 * * mon-fri", "Europe/Berlin")`` fires at 9:30 Berlin time on weekdays. Daylight saving follows Debian
+    cron: a fixed time that is skipped fires when the gap ends, and one that occurs twice fires once.
+
+    Attributes:
+        pattern: ``minute hour day month weekday``, or ``@hourly``, ``@daily``, ``@weekly``, ``@monthly``, ``@yearly``.
+            With a sixth, leading field for seconds, the pattern simply matches the local clock.
+        tz: An IANA time zone, by name or as a `ZoneInfo`.
+        misfire: See `Every`. Timers ignore it.
+    """
+
+    pattern: str
+    tz: str | tzinfo = "UTC"
+    misfire: Misfire = "once"
+
+    def __post_init__(self) -> None:
+        """Raise `TypeError` for an invalid pattern, time zone or misfire policy."""
+        if not isinstance(self.pattern, str):
+            raise TypeError(f'Cron({self.pattern!r}): it takes a pattern such as "30 9 * * mon-fri"')
+        if not (isinstance(self.tz, str | ZoneInfo) or self.tz is UTC):  # a fixed offset may be named like a zone
+            raise TypeError(f'Cron(tz={self.tz!r}): it takes a ZoneInfo, or a name such as "Europe/Berlin"')
+        if self.misfire not in get_args(Misfire):
+            raise TypeError(f'Cron(misfire={self.misfire!r}): it takes "once", "skip" or "all"')
+        self.next_after(1e9)
+
+    def next_after(self, seconds: float) -> float:
+        """Return the first matching time after `seconds`. Both are Unix timestamps."""
+        return next_match(self.pattern, str(self.tz), seconds)
+
+
+Schedule = At | Every | Cron
+
+
+def next_match(pattern: str, zone: str, after: float) -> float:
+    """Implement `Cron.next_after` for a pattern and the name of a time zone."""
+    from cronsim import CronSim, CronSimError
+
+    try:
+        start = datetime.fromtimestamp(after // 1, UTC if zone == "UTC" else ZoneInfo(zone))
+    except (KeyError, ValueError, OSError):
+        raise TypeError(
+            f'Cron(tz={zone!r}): no such time zone on this machine; give a name such as "Europe/Berlin", or install '
+            f"the package tzdata"
+        ) from None
+    try:
+        for match in CronSim(_NICKNAMES.get(pattern.strip(), pattern), start):
+            if match.timestamp() > after:  # during a repeated hour, the first match may be in its first pass
+                return match.timestamp()
+    except CronSimError as error:
+        raise TypeError(f'Cron({pattern!r}): {str(error).lower()}; it takes "minute hour day month weekday"') from None
+    raise TypeError(f"Cron({pattern!r}) matches no date")

@@ -15,8 +15,8 @@ The nodes are real. Time, the network, randomness and threads are simulated, so 
 failure is reproducible from its seed. With the bundled pytest plugin, ``pytest --ringcast-seeds=100`` runs each such
 test a hundred times with different timings.
 
-Tests can use asyncio, and also `time` and `random` in modules that define actors. Real sockets, other programs'
-files and real threads are not simulated. See docs/testing.md.
+Tests can use asyncio, and also `time`, `datetime` and `random` in modules that define actors. Real sockets, other
+programs' files and real threads are not simulated. See docs/testing.md.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from .actors.durable import DurableActor
 from .actors.keys import ActorKey
 from .actors.placement import Placement
 from .actors.props import ActorT, Props
@@ -163,6 +164,10 @@ class ClusterNode:
     async def locate(self, ref: object) -> Member:
         """Return the member where an actor is, or would be activated; see `Node.locate`."""
         return await self.run(lambda node: node.locate(ref))
+
+    def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
+        """Iterate over the stored keys of a durable class; see `Node.keys`."""
+        return ForwardedStream(self._forwarder(), lambda: self.node.keys(cls))
 
     def events(self) -> AsyncIterator[Event]:
         """Iterate over membership events from now on; see `Node.events`."""

@@ -1,30 +1,35 @@
-"""Timers, with which an activation sends itself a message after a delay or periodically."""
+"""Timers, with which an activation sends itself a message after a delay, periodically or by cron pattern."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
 from ...actors.messages import Message
+from ...actors.reminders import Cron
 
 if TYPE_CHECKING:
     from .cell import Cell
     from .envelope import Envelope
 
+CLOCK_CHECK = 60.0
+"""The longest sleep of a cron timer in seconds, because the wall clock may be adjusted meanwhile."""
+
 
 def start_timer(
-    cell: Cell, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]
+    cell: Cell, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
 ) -> Timer:
     """Start a timer; it ends with its activation.
 
     Args:
         cell: The activation.
         first: Seconds until the first tick.
-        every: Seconds between ticks; None for one tick only.
+        every: Seconds between ticks; None for one tick only. A `Cron` also determines the first tick.
         method: A message of the actor, bound to it.
         args: The message's arguments.
 
@@ -35,12 +40,20 @@ def start_timer(
     loop = cell.host.loop
     sent: Envelope | None = None
     handle: asyncio.TimerHandle
+    due = every.next_after(time.time()) if isinstance(every, Cron) else 0.0
 
     def tick() -> None:
-        nonlocal sent, handle
+        nonlocal sent, handle, due
         if every is None:
             if cell.timers is not None:
                 cell.timers.discard(timer)
+        elif isinstance(every, Cron):
+            now = time.time()
+            if is_due := now >= due:
+                due = every.next_after(now)
+            handle = loop.call_later(min(max(due - now, 0.001), CLOCK_CHECK), tick)
+            if not is_due:
+                return
         else:
             handle = loop.call_later(every, tick)
         if sent is None or not cell.holds(sent):  # a tick never piles up behind its predecessor
@@ -60,7 +73,7 @@ def start_timer(
     return timer
 
 
-def timer_message(cell: Cell, first: float, every: float | None, method: Callable[..., Any]) -> Message:
+def timer_message(cell: Cell, first: float, every: float | Cron | None, method: Callable[..., Any]) -> Message:
     """Return the message that a timer of these arguments tells.
 
     Raises:
@@ -71,6 +84,6 @@ def timer_message(cell: Cell, first: float, every: float | None, method: Callabl
     is_own = owner is cell.actor or (cell.actor is None and type(owner) is cell.kind.actor.cls)  # in its `__init__`
     if message is None or not is_own or message.streams:
         raise TypeError(f"a timer takes a message of the actor itself, such as self.flush, not {method!r}")
-    if not first >= 0 or (every is not None and not every > 0):
+    if not first >= 0 or not (every is None or isinstance(every, Cron) or every > 0):
         raise TypeError(f"a timer takes seconds: at least 0 for after(), more than 0 for every(); not {first!r}")
     return message

@@ -37,8 +37,9 @@ from ringcast.errors import (
 from ...actors.actor import Actor
 from ...actors.blame import Blame, blame
 from ...actors.durable import DurableActor
-from ...actors.reminders import At, Every
+from ...actors.reminders import Schedule
 from ...actors.turn import current_turn
+from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
 from ..activation.context import ActivationContext, open_transaction
 from ..activation.envelope import Envelope
@@ -48,7 +49,9 @@ from ..activation.runner import DONE, Suspended
 from ..stores import Claimed, Reply, Write, Written
 from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
-from .reminders import Reminder, Reminders
+from .read_guard import ReadGuard
+from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
+from .reminders import Reminders
 from .row_names import reply_key
 from .transaction import Transaction
 
@@ -66,7 +69,7 @@ RETRY = 0.25
 VIEW_WAIT = 1.0
 """Seconds to wait for a newer view when the row was claimed under one."""
 
-Stored = tuple[Any, dict[str, Reminder]]
+Stored = tuple[Any, ReminderTable]
 
 
 class DurableCell(Cell):
@@ -82,11 +85,14 @@ class DurableCell(Cell):
         "_is_stored",
         "_node_store",
         "_operation",
+        "_read_guard",
         "_replies_since_prune",
         "_row",
-        "_saved",
         "_ver",
+        "has_unchecked_reads",
+        "is_claiming",
         "is_saving",
+        "last_saved",
         "reminders",
         "transaction",
     )
@@ -97,7 +103,11 @@ class DurableCell(Cell):
         self.transaction = None
         self.is_saving = False
         self._node_store = store
-        self.reminders = Reminders(self)
+        self.reminders = Reminders(self, store.alarms)
+        self.is_claiming = False
+        self.has_unchecked_reads = False
+        """Whether a `read_only` handler may have left a change in the state; see `read_guard`."""
+        self._read_guard: ReadGuard | None = None
         self._row = self._node_store.row_of(kind.actor, key)
         self._form = self._node_store.form_of(kind.actor)
         self._claimed: Claimed | None = None
@@ -105,7 +115,7 @@ class DurableCell(Cell):
         """Whether another activation may own the row, or its content is unknown."""
         self._operation = 0
         self._ver = 0
-        self._saved = b""
+        self.last_saved = b""
         """The encoded state as of the last save, or of the start."""
         self._is_stored = False
         self._replies_since_prune = KEEP_ROUND
@@ -116,10 +126,14 @@ class DurableCell(Cell):
     async def _prepare(self) -> bool:
         """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
-        self._is_stale = False
+        self._is_stale = self.has_unchecked_reads = False
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
+        while (released := self._node_store.held_rows.get(self._row)) is not None:
+            await released.wait()
+        self.is_claiming = True
+        self._node_store.alarms.store_requests += 1
         try:
             self._claimed = await self._claim()
         except (StoreError, ConfigError) as error:
@@ -131,6 +145,9 @@ class DurableCell(Cell):
             self.refuse_rest(lambda envelope: refusal)
             self.not_before = monotonic() + RETRY
             return False
+        finally:
+            self.is_claiming = False
+            self._node_store.alarms.store_requests -= 1
         return self._claimed is not None
 
     async def _claim(self) -> Claimed | None:
@@ -173,12 +190,13 @@ class DurableCell(Cell):
         durable = cast("DurableActor[Any]", actor)
         self._is_stored = claimed.payload is not None
         if claimed.payload is None:
-            durable.state, self.reminders.known = durable.initial_state(), {}
+            durable.state, self.reminders.known = durable.initial_state(), NO_REMINDERS
+            self._node_store.find_former_names(self.kind.actor)
         else:
             durable.state, self.reminders.known = self._unpacked(claimed.payload, claimed.schema, durable)
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
-        self._saved = self._packed(durable)
-        self.reminders.arm()
+        self.last_saved = self._packed(durable)
+        self.reminders.saved()
 
     async def _run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
@@ -206,6 +224,7 @@ class DurableCell(Cell):
         if (
             actor is None
             or self._is_stale
+            or self.has_unchecked_reads
             or self.side is not None
             or self.retiring is not None
             or self.queue
@@ -248,7 +267,7 @@ class DurableCell(Cell):
             return NOT_NOW
         try:
             payload = self._packed(actor)  # type: ignore[arg-type]
-            write = None if payload == self._saved else self._next_write(payload)
+            write = None if payload == self.last_saved else self._next_write(payload)
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # the runner hits the same error and reports it
         if write is None:
@@ -262,18 +281,19 @@ class DurableCell(Cell):
         """Record that an inline save was committed."""
         self.is_saving = False
         self._ver += 1
-        self._saved, self._is_stored = cast("bytes", write.payload), True
+        self.last_saved, self._is_stored = cast("bytes", write.payload), True
         self._node_store.saved()
 
     async def finish_save(self, write: Write, first: Awaitable[Written]) -> None:
         """Finish an inline save in the runner. `first` is the result of its first attempt."""
         await self.commit(write, first)
-        self._saved, self._is_stored = cast("bytes", write.payload), True
+        self.last_saved, self._is_stored = cast("bytes", write.payload), True
+        self.reminders.saved()
 
     def finish_inline(self, runner: Runner) -> Any:
         """End a saved inline turn and return the handler's result."""
         self.transaction = None
-        self.reminders.arm_again()
+        self.reminders.saved()
         value, runner.value = runner.value, None
         self._end_inline(runner)
         return value
@@ -283,7 +303,10 @@ class DurableCell(Cell):
         message, args, kwargs, sink, *_ = envelope
         options = message.options
         if options.read_only:
-            return await super()._run_handler(envelope)
+            if self.kind.name.startswith(BUILT_IN):
+                return await super()._run_handler(envelope)
+            self._read_guard = self._read_guard or ReadGuard(self)
+            return await self._read_guard.run(super()._run_handler, envelope)
         if isinstance(sink, Remembered):
             return await self._once(sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
@@ -323,6 +346,8 @@ class DurableCell(Cell):
             envelope: The turn's message.
             once: The key under which to store the reply, if any.
         """
+        if self.has_unchecked_reads and self._read_guard is not None:
+            self._read_guard.before_transaction()
         self.transaction = Transaction((self, self.turn, envelope))
         return await self._resumed(running, envelope, once)
 
@@ -338,7 +363,7 @@ class DurableCell(Cell):
         except BaseException:
             self.transaction = None
             transaction.discard()
-            self._undo()
+            self.restore(self.last_saved)
             raise
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         return value
@@ -360,13 +385,18 @@ class DurableCell(Cell):
 
     async def _save(self, transaction: Transaction, reply: Reply | None = None) -> None:
         """Write the state if it has changed, then release the turn's effects."""
+        if transaction.spoiled_by is not None:
+            raise self._failure(
+                f"{self.name}: the turn is undone, because the read_only handler {transaction.spoiled_by} changed the "
+                f"state during it. The call can be made again"
+            )
         payload = self._packed(self.actor)  # type: ignore[arg-type]
         is_deletion = transaction.is_deleting and payload == self._initial()
-        if is_deletion or payload != self._saved or reply is not None:
+        if is_deletion or payload != self.last_saved or reply is not None:
             await self._write(None if is_deletion else payload, reply)
-            self._saved, self._is_stored = payload, not is_deletion
+            self.last_saved, self._is_stored = payload, not is_deletion
         transaction.is_deleting = False
-        self.reminders.arm_again()
+        self.reminders.saved()
         if transaction.has_effects:
             await transaction.release()
 
@@ -391,7 +421,7 @@ class DurableCell(Cell):
             self._replies_since_prune += 1
             if self._replies_since_prune >= KEEP_ROUND:
                 self._replies_since_prune, keep = 0, REMEMBERED_MAX
-        if payload == self._saved and not self._is_stored:
+        if payload == self.last_saved and not self._is_stored:
             payload = None  # only the reply is new; the state is still the initial one
         due = self.reminders.due()
         replies = () if reply is None else (reply,)
@@ -407,6 +437,8 @@ class DurableCell(Cell):
             StoreError: If the write failed. If it was fenced or its outcome is unknown, the activation becomes stale.
         """
         self.is_saving = True
+        alarms, has_ticks = self._node_store.alarms, bool(self.reminders.ticks)
+        alarms.store_requests += has_ticks
         try:
             await self._node_store.write(write, first)
         except StoreError as error:
@@ -420,16 +452,34 @@ class DurableCell(Cell):
             raise
         finally:
             self.is_saving = False
+            alarms.store_requests -= has_ticks
         self._ver += 1
 
-    def _undo(self) -> None:
-        """Roll back to the last saved state."""
+    def snapshot(self) -> bytes | None:
+        """Encode the current state; return None if there is none or it cannot be encoded."""
+        try:
+            return None if self.actor is None else self._packed(self.actor)  # type: ignore[arg-type]
+        except (CodecError, TypeError):
+            return None
+
+    def stored_row(self) -> Claimed | None:
+        """Return the row as of the last save, or None if only the store knows it."""
+        if self.actor is None or self._is_stale:
+            return None
+        return Claimed(self._ver, self._form.schema, self.last_saved if self._is_stored else None)
+
+    def restore(self, payload: bytes) -> None:
+        """Roll back to `last_saved`, or to a `snapshot` that was taken since then outside a transaction."""
         if self.actor is None or self._is_stale:
             return  # the actor never started, or is about to end
         actor = cast("DurableActor[Any]", self.actor)
         try:
-            actor.state, self.reminders.known = self._unpacked(self._saved, self._form.schema, actor)
-        except StoreError as error:  # the state's class rejects the values that were saved
+            reminders = self.reminders.known
+            reminders.roll_back(self._node_store.codec.unpack_stored)
+            actor.state, _ = self._unpacked(self._form.without_reminders(payload, reminders), self._form.schema, actor)
+            if payload == self.last_saved:
+                self.last_saved = self._packed(actor)  # sets and reminders may have another order now
+        except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
             self._is_stale = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
         self.reminders.arm()
@@ -464,7 +514,7 @@ class DurableCell(Cell):
             raise type(error)(f"{self.name}: its state cannot be stored: {error}") from error
 
     def _initial(self) -> bytes:
-        return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state(), {})
+        return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state(), NO_REMINDERS)
 
     def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> Stored:
         """Decode the state and the reminders, or raise a `StoreError` that names this actor."""
@@ -475,7 +525,7 @@ class DurableCell(Cell):
         except (CodecError, TypeError, ValueError) as error:
             raise self._failure(
                 f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
-                f"repair or delete the row in the store"
+                f"repair or delete the row in the store (`ringcast state delete`)"
             ) from error
 
     def _failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
@@ -502,23 +552,25 @@ class DurableCell(Cell):
         payload = self._packed(self.actor)  # type: ignore[arg-type]
         write = self._next_write(payload)._replace(items=items)
         await self.commit(write)
-        self._saved, self._is_stored = payload, write.payload is not None
+        self.last_saved, self._is_stored = payload, write.payload is not None
+        self.reminders.saved()
 
     async def delete_state(self) -> None:
         """See `Context.delete_state`."""
         transaction = self._open("delete_state()")
         actor = cast("DurableActor[Any]", self.actor)
         actor.state = actor.initial_state()
-        self.reminders.known = {}
+        for name in list(self.reminders.known):
+            self.reminders.forget(name)
         transaction.is_deleting = self._is_stored
 
-    async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """See `Context.remind`."""
         self._open("remind()")
         if not isinstance(name, str) or not 0 < len(name) <= 200:
             raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
-        if not isinstance(when, At | Every):
-            raise TypeError(f"remind({name!r}, {when!r}): it takes At(when) or Every(seconds)")
+        if not isinstance(when, Schedule):
+            raise TypeError(f"remind({name!r}, {when!r}): it takes At(when), Every(seconds) or Cron(pattern, tz)")
         message = self.kind.actor.messages.get(getattr(method, "__name__", ""))
         if message is None or getattr(method, "__self__", None) is not self.actor or message.options.read_only:
             raise TypeError(
@@ -536,7 +588,7 @@ class DurableCell(Cell):
     async def forget(self, name: str) -> bool:
         """See `Context.forget`."""
         self._open("forget()")
-        return self.reminders.known.pop(name, None) is not None
+        return self.reminders.forget(name)
 
     # ---- reminders ---------------------------------------------------------------------------------
 
@@ -561,7 +613,7 @@ class DurableCell(Cell):
             if self._is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
                 raise
             # The tick was rolled back and is still due. Callers and other reminders do not wait for its retry.
-            pause = round(reminders.failed(name), 3)
+            pause = round(reminders.failed(name, f"{error!r:.300}"), 3)
             what = "a reminder's message failed, and is told again after a pause"
             self.host.log.error(
                 what, actor=self.name, reminder=name, method=envelope[0].name, pause=pause, exc_info=error
@@ -606,7 +658,7 @@ class DurableContext(ActivationContext):
         """Delete the state with the turn's save."""
         await self._durable.delete_state()
 
-    async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Store a reminder with the state."""
         await self._durable.remind(name, when, method, args)
 

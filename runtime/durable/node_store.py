@@ -10,21 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
-from ...actors.actor import ActorType, imported_types
+from ...actors.actor import ActorType, actor_type, imported_types
 from ...actors.durable import DurableActor
+from ...actors.props import unsubscripted
 from ...actors.ref import is_spawned
-from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items
+from ..flow.slices import UPDATE, Job, run_to_end
+from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items, with_listing
+from .alarms import Alarms
 from .row_format import RowFormat
-from .row_names import actor_of_row, row_id
+from .row_names import actor_of_row, row_id, row_prefix
 from .state_format import StateForm
 from .store_failures import StoreFailures
 
@@ -32,6 +36,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..codec.codec import Codec
+    from .orphans import Orphans
     from .store_use import Use
     from .store_user import StoreUser
 
@@ -47,7 +52,7 @@ LOOKAHEAD = 12.0
 """Seconds that a poll looks ahead. It exceeds `POLL_INTERVAL`, so that a late poll delays no reminder."""
 
 PAGE = 500
-"""Rows per query when polling for reminders."""
+"""Rows per query when polling for reminders or listing keys."""
 
 PRUNE_INTERVAL = 3600.0
 """Seconds between deletions of expired replies."""
@@ -89,6 +94,9 @@ class NodeStore:
         self.on_opened: Callable[[str], None] = _ignore
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self.failures = StoreFailures()
+        self.alarms = Alarms(host)
+        self.held_rows: dict[str, asyncio.Event] = {}
+        """Rows that no activation may claim until their event is set; see `admin`."""
         self._host = host
         self._made: Store | None = None if callable(store) else store
         self._make = store if callable(store) else None
@@ -104,7 +112,8 @@ class NodeStore:
         self._hosted: frozenset[str] = frozenset()
         self._is_other = False
         self._forms: dict[ActorType, tuple[str, RowFormat]] = {}
-        self._expected: dict[tuple[str, Any], asyncio.TimerHandle] = {}
+        self._searched: set[ActorType] = set()
+        """The classes that were passed to `find_former_names`."""
         self._look_again = asyncio.Event()
         self._log = get_logger("ringcast").bind(node=host.node_id)
         self._counts = {"state_claims": 0, "state_saves": 0, "state_replays": 0, "state_fenced": 0}
@@ -169,7 +178,8 @@ class NodeStore:
                 await self._begin_uses(self._made)
                 self.store_id = store_id
                 self.begin = getattr(self._made, "begin", None)
-                self._log.info("the store is open", store=self._made.name, id=self.store_id)
+                is_new = getattr(self._made, "is_new", None)
+                self._log.info("the store is open", store=self._made.name, id=self.store_id, new=is_new)
                 self._check()
                 self._host.background(self._watch_reminders(self._made))
             return self._made
@@ -233,22 +243,40 @@ class NodeStore:
 
     async def stop(self) -> None:
         """Close the store."""
-        for handle in self._expected.values():
-            handle.cancel()
-        self._expected.clear()
+        self.alarms.stop()
         await self._end_uses()
         if self._made is not None:
             await self._made.close()
 
-    async def claim(self, row: str, lineage: str, view: int) -> Claimed | None:
-        """Call `Store.claim`. Raise `StoreError` if the cluster has another store, or another cluster uses the rows."""
+    async def _store_for(self, name: str) -> Store:
+        """Open the store for a class's rows. Raise `StoreError` if it is not this cluster's, or another uses them."""
         store = self._made if self.store_id is not None and self._made is not None else await self._opened()
         if self._is_other and (of_cluster := self._host.kinds.view) is not None:
             raise StoreError(self._mismatch_message(of_cluster.store), certainty=NOT_SENT)
-        if self._user is not None and (name := json.loads(row)[0]) not in self._uses:  # imported after the start
+        if self._user is not None and name not in self._uses:  # imported after the start
             async with self._opening:
                 if name not in self._uses:
                     await self._use_rows(store, name)
+        return store
+
+    async def keys(self, cls: type[Any]) -> AsyncIterator[Any]:
+        """See `Node.keys`."""
+        actor = actor_type(unsubscripted(cls))
+        if not actor.cls.__is_durable__:
+            raise TypeError(f"keys({actor.cls.__qualname__}): only a DurableActor has stored keys")
+        name, too_long = _row_name(actor), 0
+        async for page in with_listing(await self._store_for(name)).ids(row_prefix(name), PAGE):
+            for found in map(actor_of_row, page):
+                if found is None:
+                    too_long += 1
+                elif not is_spawned(found[1]):
+                    yield found[1]
+        if too_long:
+            self._log.warning("keys that are stored as digests cannot be listed", actor_class=name, count=too_long)
+
+    async def claim(self, row: str, lineage: str, view: int) -> Claimed | None:
+        """Call `Store.claim`; see `_store_for` for further errors."""
+        store = await self._store_for(json.loads(row)[0])
         try:
             claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
         except StoreError as error:
@@ -308,6 +336,18 @@ class NodeStore:
         """Return the format of a class's rows."""
         return self._known(actor)[1]
 
+    def find_former_names(self, actor: ActorType) -> None:
+        """Search once for rows that a class has left under another name. Called when an actor finds no state."""
+        if actor not in self._searched and self._made is not None and not getattr(self._made, "is_new", False):
+            self._searched.add(actor)
+            self._host.background(self._orphans.find_former_names(self._made, actor.cls))
+
+    @functools.cached_property
+    def _orphans(self) -> Orphans:
+        from .orphans import Orphans
+
+        return Orphans(self._host)
+
     def _known(self, actor: ActorType) -> tuple[str, RowFormat]:
         known = self._forms.get(actor)
         if known is None:
@@ -316,6 +356,7 @@ class NodeStore:
                 self._log.warning(
                     "a durable class without name=: when it or its module is renamed, its rows are not found any more",
                     actor_class=f"{cls.__module__}:{cls.__qualname__}",
+                    advice=f"to keep its rows, give it the class keyword name={_row_name(actor)!r}",
                 )
             known = self._forms[actor] = (
                 _row_name(actor),
@@ -335,24 +376,8 @@ class NodeStore:
 
         Times more than `LOOKAHEAD` seconds away are left to a later poll.
         """
-        wait = due - time.time()
-        if wait > LOOKAHEAD or is_spawned(key):
-            return
-        name = kind.name, key
-        if (before := self._expected.pop(name, None)) is not None:
-            before.cancel()
-        self._expected[name] = self._host.loop.call_later(max(wait, 0.0), self._wake, kind, key)
-
-    def _wake(self, kind: Kind, key: Any) -> None:
-        self._expected.pop((kind.name, key), None)
-        host = self._host
-        if not kind.is_here or host.router.stopped is not None or host.kinds.owner_or_none(kind, key) != host.node_id:
-            return
-        cell = kind.cells.get(key)
-        if cell is None:
-            cell = host.activate(kind, key)
-        if cell.actor is None and cell.task is None:
-            cell.start()
+        if due - time.time() <= LOOKAHEAD and not is_spawned(key):
+            self.alarms.activate_at(due, kind, key)
 
     async def _watch_reminders(self, store: Store) -> None:
         """Poll for due reminders and delete expired replies, until cancelled."""
@@ -377,22 +402,32 @@ class NodeStore:
             self._log.warning("expired replies could not be deleted", error=str(error))
 
     async def _look_for_due(self, store: Store) -> None:
-        kinds = self._host.kinds
+        class_of = functools.cache(self._actor)
         last: tuple[float, str] | None = None
         before = time.time() + LOOKAHEAD
         while True:
             page = await store.due(before, last, PAGE)
-            for due, row in page:
-                last = due, row
-                found = actor_of_row(row)
-                actor = None if found is None else self._actor(found[0])
-                if actor is None or found is None or is_spawned(found[1]):
-                    continue
-                kind = kinds.of(actor)
-                if kinds.owner_or_none(kind, found[1]) == self._host.node_id:
-                    self.expect(kind, found[1], due)
+            await run_to_end(self._expect_each(page, class_of))
             if len(page) < PAGE:
                 return
+            last = page[-1]
+
+    def _expect_each(self, page: list[tuple[float, str]], class_of: Callable[[str], ActorType | None]) -> Job:
+        kinds = self._host.kinds
+        for due, row in page:
+            yield UPDATE
+            if (found := actor_of_row(row)) is None or is_spawned(found[1]):
+                continue
+            name, key = found
+            if (actor := class_of(name)) is None:
+                if due < time.time():
+                    self._orphans.report_overdue(name, key)
+                continue
+            kind = kinds.of(actor)
+            cell = kind.cells.get(key)
+            is_active = cell is not None and cell.actor is not None and cell.retiring is None
+            if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:
+                self.expect(kind, key, due)
 
     def _actor(self, row_name: str) -> ActorType | None:
         """Return the imported durable class with this row name, if any."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
 
-from .reminders import Reminder
+from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -17,7 +17,7 @@ __all__ = ["RowFormat"]
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
 
-_NO_REMINDERS: list[Any] = []
+_EMPTY: list[Any] = []
 
 
 class RowFormat:
@@ -31,7 +31,7 @@ class RowFormat:
         self._form = form
         self.schema = form.schema
 
-    def pack(self, state: Any, reminders: dict[str, Reminder]) -> bytes:
+    def pack(self, state: Any, reminders: ReminderTable) -> bytes:
         """Encode a state and its reminders.
 
         Raises:
@@ -41,12 +41,16 @@ class RowFormat:
         content = None
         try:
             content = self._form.content(state)
-            stored = [reminder.parts() for reminder in reminders.values()] if reminders else _NO_REMINDERS
-            return self._codec.pack([FORMAT, content, stored])
+            row = self._codec.pack([FORMAT, content, _EMPTY])  # its last byte is the empty list
+            return row[:-1] + reminders.encoded(self._codec.pack) if reminders else row
         except CodecError as error:
             raise type(error)(str(self._codec.explain(content, "self.state"))) from error
 
-    def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, dict[str, Reminder]]:
+    def without_reminders(self, payload: bytes, reminders: ReminderTable) -> bytes:
+        """Cut the reminders off a payload that `pack` made with them, in any order."""
+        return payload[: -len(reminders.encoded(self._codec.pack))] + self._codec.pack(_EMPTY) if reminders else payload
+
+    def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, ReminderTable]:
         """Decode a state and its reminders. A malformed payload raises `CodecError`, `TypeError` or `ValueError`.
 
         Raises:
@@ -55,7 +59,7 @@ class RowFormat:
         version, content, stored = self._codec.unpack_stored(payload, for_migration=schema < self.schema)
         if version != FORMAT:
             raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
-        reminders = {reminder.name: reminder for reminder in map(Reminder.from_parts, stored)}
+        reminders = ReminderTable(map(Reminder.from_parts, stored)) if stored else NO_REMINDERS
         state = self._form.state(content, schema, actor)
         if schema < self.schema:
             self.pack(state, reminders)  # fails if `migrate` has left an outdated record in it

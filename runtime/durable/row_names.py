@@ -11,7 +11,7 @@ import json
 from typing import Any
 from uuid import UUID
 
-__all__ = ["actor_of_row", "reply_key", "row_id"]
+__all__ = ["actor_of_row", "reply_key", "row_id", "row_prefix"]
 
 ROW_BYTES_MAX = 1500
 """Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
@@ -37,6 +37,11 @@ def row_id(class_name: str, key: Any) -> str:
             return text
     digest = hashlib.blake2b(text.encode(), digest_size=32).hexdigest()
     return json.dumps([class_name, {"digest": digest}], separators=(",", ":"))
+
+
+def row_prefix(class_name: str) -> str:
+    """Return the text with which the names of a class's rows begin."""
+    return row_id(class_name, 0).removesuffix("0]")
 
 
 def actor_of_row(id: str) -> tuple[str, Any] | None:

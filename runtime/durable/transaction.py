@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
+from ...actors.reminders import Cron
 from ...actors.turn import Turn
 from ..activation.timers import start_timer, timer_message
 
@@ -31,14 +32,16 @@ class Transaction:
     Attributes:
         turn: The running turn.
         is_deleting: Whether the save deletes the state, unless the turn changes it again.
+        spoiled_by: A `read_only` handler that changed the state during the turn, which then must not be saved.
     """
 
-    __slots__ = ("_effects", "is_deleting", "turn")
+    __slots__ = ("_effects", "is_deleting", "spoiled_by", "turn")
 
     def __init__(self, turn: Turn) -> None:
         """Start with no effects."""
         self.turn = turn
         self.is_deleting = False
+        self.spoiled_by: str | None = None
         self._effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
 
     def keep(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:
@@ -77,7 +80,7 @@ class Transaction:
                 undo()
 
     def timer(
-        self, cell: Cell, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]
+        self, cell: Cell, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
     ) -> Timer:
         """Return a timer that starts with the save; see `start_timer`."""
         timer_message(cell, first, every, method)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ringcast import At, Every
-from ringcast.runtime.durable.reminders import Reminder
+from ringcast.runtime.durable.reminder_table import Reminder
 
 
 def every(seconds: float, misfire: Any = "once", now: float = 100.0) -> Reminder:

@@ -1,0 +1,98 @@
+"""The single timer behind all reminders of a node, which paces those that are due together.
+
+Each loop iteration serves a few active actors and activates a few idle ones. The pace drops while the store is behind,
+because a store answers in groups and a large group would resume in one iteration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
+
+from .agenda import Agenda
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..activation.kinds import Kind
+
+BATCH = 8
+"""The active actors, and the idle actors, that are served in one loop iteration."""
+
+STORE_REQUESTS_MAX = 32
+"""From this many `store_requests` on, only one actor of each kind is served per `MIN_DELAY`."""
+
+MIN_DELAY, MAX_DELAY = 0.001, 60.0
+"""Bounds on the timer's delay in seconds. The wall clock may be adjusted during a long one."""
+
+
+class Alarms:
+    """Schedules work by Unix time.
+
+    Attributes:
+        store_requests: The claims, and the saves of actors with ticks, that are in flight.
+    """
+
+    def __init__(self, host: Host) -> None:
+        """Start with nothing scheduled and no timer."""
+        self.store_requests = 0
+        self._host = host
+        self._callbacks: Agenda[Callable[[], None]] = Agenda()
+        self._idle: Agenda[tuple[Kind, Any]] = Agenda()
+        self._timer: asyncio.Handle | None = None
+        self._armed_for = math.inf
+
+    def call_at(self, due: float, callback: Callable[[], None]) -> None:
+        """Schedule a callback, or move it if it is scheduled."""
+        self._callbacks.put(callback, due)
+        self._arm(due)
+
+    def cancel(self, callback: Callable[[], None]) -> None:
+        """Remove a callback if it is scheduled."""
+        self._callbacks.discard(callback)
+
+    def activate_at(self, due: float, kind: Kind, key: Any) -> None:
+        """Activate a keyed actor at `due`, if this node still owns it then."""
+        self._idle.put((kind, key), due)
+        self._arm(due)
+
+    def stop(self) -> None:
+        """Drop everything, and never set the timer again."""
+        self._callbacks, self._idle, self._armed_for = Agenda(), Agenda(), -math.inf
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _arm(self, due: float) -> None:
+        if due >= self._armed_for:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        loop, wait = self._host.loop, due - time.time()
+        self._armed_for = due if wait > 0 else -math.inf
+        if wait <= 0 and self.store_requests < STORE_REQUESTS_MAX:
+            self._timer = loop.call_soon(self._ring, context=Context())
+        else:
+            self._timer = loop.call_later(min(max(wait, MIN_DELAY), MAX_DELAY), self._ring, context=Context())
+
+    def _ring(self) -> None:
+        now, self._armed_for = time.time(), -math.inf
+        try:
+            for _ in range(BATCH if self.store_requests < STORE_REQUESTS_MAX else 1):
+                if (callback := self._callbacks.take(now)) is not None:
+                    callback()
+                if (actor := self._idle.take(now)) is not None:
+                    self._activate(*actor)
+        finally:
+            self._timer, self._armed_for = None, math.inf
+            self._arm(min(self._callbacks.earliest(), self._idle.earliest()))
+
+    def _activate(self, kind: Kind, key: Any) -> None:
+        host = self._host
+        if not kind.is_here or host.router.stopped is not None or host.kinds.owner_or_none(kind, key) != host.node_id:
+            return
+        cell = kind.cells.get(key) or host.activate(kind, key)
+        if cell.actor is None and cell.task is None:
+            cell.start()

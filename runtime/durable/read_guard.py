@@ -1,0 +1,131 @@
+"""Detects and undoes changes that `read_only` handlers make to a durable state.
+
+The state is encoded before and after each *step* of a handler, the code between two suspensions. A change is therefore
+blamed on the handler that made it, whatever runs alongside.
+
+That would make every read of a large state slow. There, only each handler's first call is checked, and the state is
+compared with the last save before the next transaction. Once a change was found, all calls are checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ..activation.envelope import Envelope
+
+if TYPE_CHECKING:
+    from .durable_cell import DurableCell
+
+LARGE_STATE = 16 * 1024
+"""The encoded size in bytes above which not every call is checked."""
+
+FIRST_STEPS = 4
+"""The steps of a handler's first call that are checked in a large state."""
+
+
+class ReadGuard:
+    """Watches the `read_only` turns of one activation."""
+
+    __slots__ = ("_called", "cell", "has_found_change")
+
+    def __init__(self, cell: DurableCell) -> None:
+        """Start with no handler called."""
+        self.cell = cell
+        self.has_found_change = False
+        self._called: set[str] = set()
+
+    async def run(self, handle: Callable[[Envelope], Coroutine[Any, Any, Any]], envelope: Envelope) -> Any:
+        """Return the result of `handle`, or raise `RuntimeError` if it changed the state."""
+        message = envelope[0]
+        turn = _WatchedTurn(self, message.name, 0 if message.name in self._called else FIRST_STEPS)
+        self._called.add(message.name)
+        if message.streams:
+            envelope = (replace(message, function=partial(turn.stream, message.function)), *envelope[1:])
+        turn.running = handle(envelope)
+        value = await turn
+        turn.raise_if_changed()
+        return value
+
+    def before_transaction(self) -> None:
+        """Undo what unchecked steps have changed."""
+        cell = self.cell
+        cell.has_unchecked_reads = False
+        if cell.snapshot() != cell.last_saved:
+            self.has_found_change = True
+            what = "a read_only handler or a background task changed the state; the change is undone"
+            cell.host.log.error(what, actor=cell.name, handlers=sorted(self._called))
+            cell.restore(cell.last_saved)
+
+
+class _WatchedTurn:
+    """An awaitable that runs a coroutine, and compares the state around each of its steps."""
+
+    __slots__ = ("_before", "_guard", "_has_changed", "_method", "_steps_left", "running")
+
+    running: Coroutine[Any, Any, Any]
+
+    def __init__(self, guard: ReadGuard, method: str, steps: int) -> None:
+        self._guard, self._method, self._steps_left = guard, method, steps
+        self._before: bytes | None = None
+        self._has_changed = False
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        thrown: BaseException | None = None
+        while True:
+            self._begin_step()
+            try:
+                awaited = self.running.send(None) if thrown is None else self.running.throw(thrown)
+            except StopIteration as stop:
+                return stop.value
+            finally:
+                thrown = None
+                self._end_step()
+            try:
+                yield awaited
+            except BaseException as error:
+                thrown = error
+
+    def stream(self, function: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        """Call a streaming handler, so that a change fails the stream before its end is sent."""
+        return self._items(function(*args, **kwargs))
+
+    async def _items(self, items: Any) -> AsyncIterator[Any]:
+        async with aclosing(items):
+            async for item in items:
+                self.raise_if_changed()
+                yield item
+        self._end_step()
+        self.raise_if_changed()
+
+    def raise_if_changed(self) -> None:
+        if self._has_changed:
+            cell = self._guard.cell
+            raise RuntimeError(
+                f"{cell.name}.{self._method} on node {cell.host.node_id} is read_only, but changed self.state. The "
+                f"change is undone: remove read_only=True, or work on a copy"
+            )
+
+    def _begin_step(self) -> None:
+        cell = self._guard.cell
+        self._steps_left -= 1
+        if len(cell.last_saved) <= LARGE_STATE or self._steps_left >= 0 or self._guard.has_found_change:
+            self._before = cell.snapshot()
+        else:
+            cell.has_unchecked_reads = True
+
+    def _end_step(self) -> None:
+        cell, before, self._before = self._guard.cell, self._before, None
+        if before is None or cell.snapshot() == before:
+            return
+        self._has_changed = self._guard.has_found_change = True
+        if cell.transaction is None:
+            cell.restore(before)
+            return
+        # The suspended turn may hold parts of the state, so replacing the state now would lose its later changes.
+        cell.has_unchecked_reads = True
+        if not cell.is_saving:
+            cell.transaction.spoiled_by = self._method

@@ -1,0 +1,158 @@
+"""The stored form of reminders, their due times, and the table of one actor's reminders."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any
+
+from ringcast.values import dataclass
+
+from ...actors.reminders import At, Cron, Schedule, next_match
+from .agenda import Agenda
+
+GRACE = 5.0
+"""Seconds that a tick may be late without counting as missed; at most half its period."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reminder:
+    """A reminder, as it is kept with the state.
+
+    Attributes:
+        name: Names it within its actor.
+        due: Unix seconds of the next tick.
+        every: Seconds between ticks; None for one only. With `cron`, the interval that follows the next tick.
+        misfire: See `Every`.
+        method: The message that it tells.
+        args: The message's arguments.
+        cron: The pattern and time zone of a `Cron` schedule.
+    """
+
+    name: str
+    due: float
+    every: float | None
+    misfire: str
+    method: str
+    args: tuple[Any, ...]
+    cron: tuple[str, str] | None = None
+
+    @classmethod
+    def at(cls, name: str, when: Schedule, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
+        """Create a reminder from its schedule."""
+        if isinstance(when, At):
+            return cls(name, when.seconds, None, "once", method, args)
+        if isinstance(when, Cron):
+            return cls(name, now, None, when.misfire, method, args, (when.pattern, str(when.tz)))._at_next_match(now)
+        return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
+
+    @classmethod
+    def from_parts(cls, parts: list[Any]) -> Reminder:
+        """Create a reminder from its stored form."""
+        name, due, every, policy, method, args = parts
+        misfire, *cron = str(policy).split("|")
+        return cls(name, due, every, misfire, method, tuple(args), (cron[0], cron[-1]) if cron else None)
+
+    def parts(self) -> list[Any]:
+        """Return the stored form. Release 0.1 needs exactly six parts, but preserves any text as the misfire policy."""
+        policy = "|".join((self.misfire, *(self.cron or ())))
+        return [self.name, self.due, self.every, policy, self.method, list(self.args)]
+
+    def is_like(self, other: Reminder) -> bool:
+        """Return whether both reminders repeat, and are equal apart from their due times."""
+        every = self.every if self.cron else other.every
+        return self.every is not None and replace(other, due=self.due, every=every) == self
+
+    def is_skipped(self, now: float) -> bool:
+        """Return whether the due tick was missed and the misfire policy skips it."""
+        if self.every is None or self.misfire != "skip":
+            return False
+        return now - self.due > min(GRACE, self.every / 2)
+
+    def after(self, now: float) -> Reminder | None:
+        """Return the reminder after its tick; None if that was the last."""
+        if self.every is None:
+            return None
+        if self.cron is not None:
+            return self._at_next_match(self.due if self.misfire == "all" else max(now, self.due))
+        if self.misfire == "all":
+            return replace(self, due=self.due + self.every)
+        missed = max(math.floor((now - self.due) / self.every), 0)
+        return replace(self, due=self.due + (missed + 1) * self.every)
+
+    def _at_next_match(self, after: float) -> Reminder:
+        assert self.cron is not None
+        due = next_match(*self.cron, after)
+        return replace(self, due=due, every=next_match(*self.cron, due) - due)
+
+
+class ReminderTable(dict[str, Reminder]):
+    """Reminders by name, indexed by due time and encoded once each. Change it only by item assignment and `del`.
+
+    Attributes:
+        by_due: All names.
+        unfired: The names that were not yet taken to be fired.
+    """
+
+    __slots__ = ("_changed", "_encoded", "_joined", "_replaced", "by_due", "unfired")
+
+    def __init__(self, reminders: Iterable[Reminder] = ()) -> None:
+        """Index the reminders."""
+        self.by_due: Agenda[str] = Agenda()
+        self.unfired: Agenda[str] = Agenda()
+        self._encoded: dict[str, bytes] = {}
+        self._changed: set[str] = set()
+        self._joined: bytes | None = None
+        self._replaced: dict[str, bytes | None] = {}
+        """The encoding at the last `commit` of each reminder that has changed since; None for a new one."""
+        for reminder in reminders:
+            self[reminder.name] = reminder
+
+    def __setitem__(self, name: str, reminder: Reminder) -> None:
+        """Add or replace a reminder."""
+        super().__setitem__(name, reminder)
+        self._replaced.setdefault(name, self._encoded.get(name))
+        self.by_due.put(name, reminder.due)
+        self.unfired.put(name, reminder.due)
+        self._changed.add(name)
+        self._encoded[name], self._joined = b"", None
+
+    def __delitem__(self, name: str) -> None:
+        """Remove a reminder."""
+        super().__delitem__(name)
+        self.by_due.discard(name)
+        self.unfired.discard(name)
+        self._changed.discard(name)
+        self._replaced.setdefault(name, self._encoded.pop(name))
+        self._joined = None
+
+    def commit(self) -> None:
+        """Make the table, which must have been `encoded`, the target of later rollbacks."""
+        self._replaced.clear()
+
+    def roll_back(self, unpack: Callable[[bytes], Any]) -> None:
+        """Undo the changes since the last `commit`, including those that a handler made to a tick's arguments."""
+        for name, encoded in list(self._replaced.items()):
+            if encoded is not None:
+                self[name] = Reminder.from_parts(unpack(encoded))
+                self._encoded[name] = encoded
+                self._changed.remove(name)
+            elif name in self:
+                del self[name]
+        self.commit()
+
+    def encoded(self, pack: Callable[[object], bytes]) -> bytes:
+        """Return the stored forms as one msgpack array."""
+        if self._joined is None:
+            for name in self._changed:  # packed at its depth in the row, so that the codec's nesting limit applies
+                self._encoded[name] = pack([[self[name].parts()]])[2:]
+            self._changed.clear()
+            self._joined = _ARRAY_32 + len(self).to_bytes(4, "big") + b"".join(self._encoded.values())
+        return self._joined
+
+
+_ARRAY_32 = b"\xdd"
+
+NO_REMINDERS = ReminderTable()
+"""Shared by all actors without reminders, and never changed."""

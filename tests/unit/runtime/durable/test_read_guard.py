@@ -1,0 +1,89 @@
+"""A `read_only` handler that changes a durable state gets an error, and the change is never saved."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from ringcast import DurableActor, Every, Node, StoreError, handler, submit, testing
+from ringcast.runtime.durable.read_guard import LARGE_STATE
+from ringcast.runtime.durable.row_format import RowFormat
+
+CHANGED = "is read_only, but changed self.state"
+
+
+class Shelf(DurableActor[list[Any]], name="test.GuardedShelf"):
+    async def on_start(self) -> None:
+        await self.context.remind("dust", Every(1e6), self.add, "dust")
+
+    async def add(self, item: object, seconds: float = 0) -> int:
+        items = self.state
+        if seconds:
+            await asyncio.sleep(seconds)
+        items.append(item)
+        return len(self.state)
+
+    @handler(read_only=True)
+    async def look(self, how: str = "") -> int:
+        if how == "later":
+            await asyncio.sleep(0)
+        if how:
+            self.state.append(object() if how == "unstorable" else how)
+        if how == "raises":
+            raise KeyError(how)
+        await asyncio.sleep(0)
+        return len(self.state)
+
+    @handler(read_only=True)
+    async def watch(self, changes: bool) -> AsyncIterator[int]:
+        yield len(self.state)
+        await asyncio.sleep(1)
+        if changes:
+            self.state.clear()
+
+
+@pytest.mark.parametrize("size", [1, LARGE_STATE])
+async def test_only_the_handler_that_changed_the_state_fails(ringcast_node: Node, size: int) -> None:
+    shelf = ringcast_node.ref(Shelf, "s")
+    await shelf.add("x" * size)
+    for how in ("now", "later", "unstorable"):
+        guilty, innocent = await asyncio.gather(shelf.look(how), shelf.look(), return_exceptions=True)
+        assert f"look on node {ringcast_node.id} {CHANGED}" in str(guilty)
+        assert innocent == 1
+    with pytest.raises(KeyError):
+        await shelf.look("raises")
+    assert await shelf.add("y") == 2
+
+
+async def test_reads_do_not_encode_a_large_state_and_still_save_no_change(
+    ringcast_node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shelf = ringcast_node.ref(Shelf, "s")
+    await shelf.add("x" * LARGE_STATE)
+    await shelf.look()
+    with monkeypatch.context() as patch:
+        patch.delattr(RowFormat, "pack")
+        assert await shelf.look("unnoticed") == 2
+    assert await shelf.add("y") == 2
+    with pytest.raises(RuntimeError, match=CHANGED):
+        await shelf.look("again")
+
+
+@testing.simulated
+async def test_a_stream_is_blamed_only_for_its_own_changes() -> None:
+    async with testing.cluster(1, hosts=[__name__]) as nodes:
+        shelf = nodes.ref(Shelf, "s")
+        assert [await shelf.add(size) async for size in shelf.watch(False)] == [1]
+        with pytest.raises(RuntimeError, match=CHANGED):
+            _ = [size async for size in shelf.watch(True)]
+        stream = shelf.watch(True)
+        assert await anext(stream) == 1
+        writing = submit(shelf.add, "slow", 2)
+        with pytest.raises(RuntimeError, match=CHANGED):
+            await anext(stream)
+        with pytest.raises(StoreError, match="read_only handler watch changed"):
+            await writing
+        assert await shelf.add("y") == 2
