@@ -13,7 +13,7 @@ from .locks import LockAccess
 from .placement import Placement
 from .props import ActorT, Props, unsubscripted
 from .queues import QueueAccess
-from .reminders import At, Every
+from .reminders import Cron, Schedule
 from .supervision import PERMANENT, Restart
 from .supervisor import SupervisorT, supervisor_of
 from .topics import Topic, TopicAccess, WhenFull
@@ -67,10 +67,12 @@ class Activation(Protocol):
     async def supervise(self, cls: type[Any], name: str | None) -> Any: ...  # noqa: D102
     async def stop(self, ref: Any) -> None: ...  # noqa: D102
     async def watch(self, ref: Any) -> None: ...  # noqa: D102
-    def timer(self, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]) -> Timer: ...  # noqa: D102
+    def timer(  # noqa: D102
+        self, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Timer: ...
     async def save(self) -> None: ...  # noqa: D102
     async def delete_state(self) -> None: ...  # noqa: D102
-    async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None: ...  # noqa: D102
+    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None: ...  # noqa: D102
     async def forget(self, name: str) -> bool: ...  # noqa: D102
 
 
@@ -228,12 +230,15 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         """
         return self._activation.timer(seconds, None, _without_kwargs(method, kwargs), args)
 
-    def every(self, seconds: float, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
+    def every(self, seconds: float | Cron, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
         """Send this actor one of its own messages every `seconds`: ``context.every(5, self.flush)``.
 
+        For times of day, pass a `Cron`: ``context.every(Cron("0 3 * * *", "Europe/Berlin"), self.flush)``.
         A tick is skipped while the previous one is pending. Only positional arguments are supported.
         """
-        return self._activation.timer(seconds, seconds, _without_kwargs(method, kwargs), args)
+        return self._activation.timer(
+            0.0 if isinstance(seconds, Cron) else seconds, seconds, _without_kwargs(method, kwargs), args
+        )
 
     async def save(self) -> None:
         """Save a durable actor's state now, and release the tells, spawns and timers held back so far in this turn.
@@ -259,7 +264,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         await self._activation.delete_state()
 
     async def remind(
-        self, name: str, when: At | Every, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+        self, name: str, when: Schedule, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Schedule a message to this actor that survives restarts and moves.
 
@@ -269,9 +274,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         a tick that fails or is lost with its node is retried.
 
         Args:
-            name: Identifies the reminder, and replaces any other of that name. An unchanged `Every` reminder keeps its
-                schedule, so it is safe to set it in `on_start`.
-            when: `At` for a single time, or `Every` for a period.
+            name: Identifies the reminder, and replaces any other of that name. An unchanged repeating reminder keeps
+                its schedule, so it is safe to set it in `on_start`.
+            when: `At` for a single time, `Every` for a period, or `Cron` for times of day.
             method: One of this actor's messages, such as ``self.renew``.
             args: Positional arguments for the message.
             kwargs: Not supported; must be empty.

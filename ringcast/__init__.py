@@ -16,7 +16,7 @@ from .actors.pools import LeastBusy, RoundRobin
 from .actors.props import Props, props
 from .actors.queues import FailedItem, Queue
 from .actors.ref import Ref, is_ref
-from .actors.reminders import At, Every
+from .actors.reminders import At, Cron, Every
 from .actors.retries import Retry, retry
 from .actors.supervision import (
     PERMANENT,
@@ -115,6 +115,7 @@ __all__ = [
     "ConfigError",
     "Context",
     "Credential",
+    "Cron",
     "DeadLetter",
     "Dict",
     "Dns",

@@ -122,6 +122,7 @@ class Session:
         "README.md",
         "docs/tutorial.md",
         "docs/values.md",
+        "docs/reminders.md",
         "docs/locks.md",
         "docs/topics.md",
         "docs/queues.md",
@@ -147,8 +148,8 @@ def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Pa
 
 @pytest.mark.slow
 def test_programs_of_the_page_on_testing_pass(tmp_path: Path) -> None:
-    first, last = (block.text for block in blocks(DOCS / "testing.md") if block.language == "python")
-    (tmp_path / "test_shop.py").write_text(first)
+    first, second, last = (block.text for block in blocks(DOCS / "testing.md") if block.language == "python")
+    (tmp_path / "test_shop.py").write_text(first + second)
     (tmp_path / "alone.py").write_text(last)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_shop.py", "--ringcast-seeds=3"]
     for run in (command, [sys.executable, "alone.py"]):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
 from ...actors.ref import ActorRef, is_ref, spawned_path
-from ...actors.reminders import At, Every
+from ...actors.reminders import Cron, Schedule
 from ...actors.turn import SINK, current_turn
 from .envelope import ClientSink
 from .idempotency import Remembered
@@ -115,7 +115,9 @@ class ActivationContext:
         check_not_fenced(self._cell)
         await self._cell.host.lifecycle.watch_for(self._cell, ref)
 
-    def timer(self, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]) -> Timer:
+    def timer(
+        self, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Timer:
         """Start a timer that tells this actor one of its own messages."""
         check_not_fenced(self._cell)
         if (transaction := open_transaction()) is not None:
@@ -130,7 +132,7 @@ class ActivationContext:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("delete_state()")
 
-    async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("remind()")
 

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from ...actors.placement import Placement
     from ...actors.props import Props
     from ...actors.ref import ActorRef
+    from ...actors.reminders import Cron
     from ...actors.supervision import Restart
     from ...actors.turn import Turn
     from .cell import Cell
@@ -41,7 +42,7 @@ class Transaction(Protocol):
         ...
 
     def timer(
-        self, cell: Cell, first: float, every: float | None, method: Callable[..., Any], args: tuple[Any, ...]
+        self, cell: Cell, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
     ) -> Timer:
         """Return a timer that starts with the save; see `start_timer`."""
         ...

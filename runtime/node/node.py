@@ -22,6 +22,7 @@ from ringcast.logger import get_logger
 
 from ...actors.actor import on_defined
 from ...actors.dicts import DictAccess
+from ...actors.durable import DurableActor
 from ...actors.keys import ActorKey
 from ...actors.locks import LockAccess
 from ...actors.placement import Placement
@@ -493,6 +494,19 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._require_running("locate")
         target = require_ref(ref, "locate")
         return self._kinds.members[await self._spawner.locate(target)]
+
+    def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
+        """Iterate over the keys that have stored state: ``async for key in node.keys(Auction)``.
+
+        The store is read by pages, in no particular order, and no actor is activated. Spawned actors are left out.
+
+        Raises:
+            TypeError: If the class is not durable.
+            StoreError: If the store is unavailable.
+            NodeStopped: If this node is not running.
+        """
+        self._require_running("keys")
+        return self._parts.store.keys(cls)
 
     def _task_dispatcher(self) -> Dispatcher:
         if self._state not in ("running", "leaving"):  # no check of the loop: executors are for other threads

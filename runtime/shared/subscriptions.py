@@ -26,7 +26,8 @@ from ...actors.verbs import using
 from ..activation.context import open_transaction
 from ..activation.ownership import check_not_fenced
 from ..durable.durable_cell import DurableCell
-from ..durable.reminders import SUBSCRIPTION, Reminder
+from ..durable.reminder_table import Reminder
+from ..durable.reminders import SUBSCRIPTION
 from ..supervision.spawn_state import spawn_state_of
 from .shared import Shared
 

@@ -208,7 +208,10 @@ def settle(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -
 
 
 class Store(Protocol):
-    """Storage for rows. A request that cannot be served raises `StoreError` with certainty NOT_SENT."""
+    """Storage for rows. A request that cannot be served raises `StoreError` with certainty NOT_SENT.
+
+    An optional attribute ``is_new`` tells the node's log whether `open` has created the store.
+    """
 
     name: str
     """The display name: the store's address without the password."""

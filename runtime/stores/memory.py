@@ -41,6 +41,11 @@ class MemoryStore:
         self._rows: dict[str, _Row] = {}
         self._items: dict[str, SortedItems] = {}
 
+    @property
+    def is_new(self) -> bool:
+        """Whether no row was claimed yet."""
+        return not self._rows
+
     async def open(self) -> str:
         """See `Store`. The copy in a forked process is a separate store and gets a new id.
 

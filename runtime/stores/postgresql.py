@@ -108,6 +108,7 @@ class PostgreSQLStore:
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
+        self.is_new = False
 
     async def open(self) -> str:
         """See `Store`.
@@ -120,7 +121,8 @@ class PostgreSQLStore:
                 connections = ConnectionPool(self._server.connect, self._most, TIMEOUT)
 
                 async def ready(connection: Any) -> tuple[str, list[str]]:
-                    return await prepare(connection, self.name), await durability_warnings(connection)
+                    store_id, self.is_new = await prepare(connection, self.name)
+                    return store_id, await durability_warnings(connection)
 
                 try:
                     self._id, found = await self._repeatable(ready, connections)

@@ -66,8 +66,8 @@ _DURABILITY = """SELECT current_setting('fsync', true) AS fsync, current_setting
         to_regclass('ringcast_item'))) AS unlogged"""
 
 
-async def prepare(connection: Any, store: str) -> str:
-    """Create missing tables, check the role's privileges, and return the store's id.
+async def prepare(connection: Any, store: str) -> tuple[str, bool]:
+    """Create missing tables, check the role's privileges, and return the store's id and whether it is new.
 
     Args:
         connection: A connection to the database.
@@ -86,7 +86,8 @@ async def prepare(connection: Any, store: str) -> str:
             f"GRANT SELECT, INSERT, UPDATE, DELETE ON {_NAMES} TO {role};",
             certainty=NOT_SENT,
         )
-    return cast("str", await connection.fetchval("SELECT id FROM ringcast_store") or await _name(connection))
+    found: str | None = await connection.fetchval("SELECT id FROM ringcast_store")
+    return found or await _name(connection), found is None
 
 
 async def prepare_items(connection: Any) -> str:

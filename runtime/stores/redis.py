@@ -116,6 +116,7 @@ class RedisStore:
         """Monotonic time of the next settings check."""
         self._risks = ""  # the last message logged about the settings
         self._log = get_logger("ringcast").bind(store=self.name)
+        self.is_new = False
 
     async def open(self) -> str:
         """See `Store`."""
@@ -135,7 +136,7 @@ class RedisStore:
         info = await self._settings()
         if why := why_unusable(info):
             raise StoreError(f"{self.name} {why}", certainty=NOT_SENT)
-        await self._repeatable("SET", scripts.ID, uuid.uuid4().hex, "NX")
+        self.is_new = bool(await self._repeatable("SET", scripts.ID, uuid.uuid4().hex, "NX"))
         found: bytes = await self._repeatable("GET", scripts.ID)
         self._id = found.decode()
         try:

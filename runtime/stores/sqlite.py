@@ -114,6 +114,11 @@ class SQLiteStore:
         """Number of committed transactions, each with one or more writes."""
         return self._file.groups
 
+    @property
+    def is_new(self) -> bool:
+        """Whether `open` has created the store."""
+        return self._file.is_new
+
     async def open(self) -> str:
         """See `Store`."""
         if self._thread is None:

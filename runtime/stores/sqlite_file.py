@@ -71,6 +71,7 @@ class SQLiteFile:
         self.last = 0.0
         """Duration of the last transaction in seconds, or 0.0 if the last group only read."""
         self.path = path
+        self.is_new = False
         """The file's path. `open` resolves symbolic links."""
         self._named = path
         self._name = name
@@ -122,7 +123,8 @@ class SQLiteFile:
             self._retry_busy(lambda: connection.execute("BEGIN IMMEDIATE"))
             for table in TABLES:
                 connection.execute(table)
-            connection.execute("INSERT OR IGNORE INTO ringcast_store VALUES (1, ?)", (uuid.uuid4().hex,))
+            named = connection.execute("INSERT OR IGNORE INTO ringcast_store VALUES (1, ?)", (uuid.uuid4().hex,))
+            self.is_new = named.rowcount == 1
             connection.execute("COMMIT")
             if mode == "wal":
                 try:

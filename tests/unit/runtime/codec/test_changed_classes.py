@@ -9,6 +9,7 @@ import pytest
 
 from ringcast import Actor, CodecError, named
 from ringcast.actors.naming import named_classes, wire_name
+from ringcast.runtime.durable.reminder_table import ReminderTable
 from ringcast.runtime.durable.row_format import RowFormat
 from ringcast.runtime.durable.state_format import StateForm
 from tests.unit.runtime.codec.test_codec import make_codec
@@ -81,7 +82,9 @@ def test_migrate_must_convert_records_whose_class_is_gone(deploy: Deploy, source
 
         return RowFormat(make_codec(), StateForm(list, schema)).unpack(row, 1, Cart())[0]
 
-    row = RowFormat(make_codec(), StateForm(list, 1)).pack([deploy("old_shop", f"{source}\nit = {made}").it], {})
+    row = RowFormat(make_codec(), StateForm(list, 1)).pack(
+        [deploy("old_shop", f"{source}\nit = {made}").it], ReminderTable()
+    )
     deploy("new_shop", "")
     with pytest.raises(CodecError, match=r"@named\('old_shop:Item'\)"):
         load(1, plain.__class__)
