@@ -15,7 +15,7 @@ import asyncio
 import contextvars
 import math
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,12 +33,12 @@ from ..flow.in_flight import LIGHT, Account, Weighed
 from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
 from .envelope import Envelope, key_of
-from .handler_tasks import SCAN_MAX, start_indexing, tasks_to_end
+from .handler_tasks import CHECK_EVERY, index_if_many, tasks_to_end
 from .mailbox import Mailbox, uncharge
 from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
 from .runner import DONE, RUNNING, Runner, Suspended, swap_task
-from .side_turns import SideTurns
+from .side_turns import SideTurn, SideTurns
 from .streams import serve_stream
 
 if TYPE_CHECKING:
@@ -328,6 +328,7 @@ class Cell(Mailbox):
             if self.children is not None:
                 self.children.reopen()  # the children were kept across the restart
             if not self.kind.can_start_inline:
+                self.host.note_on_start()
                 await self._run_on_start(self.actor)
             if isinstance(self.actor, Supervisor):
                 await self.host.lifecycle.declare(self, self.actor)
@@ -579,8 +580,8 @@ class Cell(Mailbox):
         """Run a side turn in its own task. It blocks exclusive turns unless it is a stream."""
         if self.side is None:
             self.side = SideTurns()
-        elif len(self.side) == 10 * SCAN_MAX:
-            start_indexing(self.host.loop)
+        elif len(self.side) == CHECK_EVERY:
+            index_if_many(self.host)
         self.number = turn = self.number + 1
         message = envelope[0]
         holds = not message.streams
@@ -642,6 +643,11 @@ class Cell(Mailbox):
         while self.side and self.side.blocking:
             await self.side.unblocked()
         return self.retiring is None
+
+    @property
+    def side_turns(self) -> Iterable[SideTurn]:
+        """The running side turns."""
+        return self.side.values() if self.side else ()
 
     def _has_readers(self) -> bool:
         """Return whether side turns are running that block exclusive turns: any but streams."""

@@ -24,26 +24,30 @@ from ..flow.slices import CHECK, Job, run_slice
 
 if TYPE_CHECKING:
     from .cell import Cell
+    from .host import Host
 
 Task = asyncio.Task[Any]
 
 SCAN_MAX = 100
 """The number of tasks on a loop above which they are indexed."""
+CHECK_EVERY = 500
+"""The number of actors with `on_start`, or of concurrent side turns, after which `index_if_many` is due."""
 AUDIT_DELAY = 1.0
 """Minimum seconds from the end of an activation to the audit."""
 AUDITS_PER_SECOND = 10_000
 """Maximum tasks audited per second. With more tasks, audits run less often."""
 
 
-def tasks_by_cell(loop: asyncio.AbstractEventLoop) -> Mapping[Cell, Collection[Task]]:
+def tasks_by_cell(host: Host) -> Mapping[Cell, Collection[Task]]:
     """Return the tasks that turns have started, by activation. The result is valid until other callbacks run."""
+    loop = host.loop
     index = _index_of(loop)
     if index is not None:
         index.audit_later()
         return index.by_cell
     tasks = asyncio.all_tasks(loop)
     found: dict[Cell, list[Task]] = {}
-    for task in tasks:
+    for task in tasks.difference(host.runners.tasks):
         if (turn := _started_by(task)) is not None:
             found.setdefault(turn[0], []).append(task)
     if len(tasks) > SCAN_MAX:
@@ -55,16 +59,16 @@ def tasks_by_cell(loop: asyncio.AbstractEventLoop) -> Mapping[Cell, Collection[T
 def tasks_to_end(cell: Cell) -> list[Task]:
     """Return the tasks that the turns of an ending activation have started."""
     loop, running = cell.host.loop, asyncio.current_task()
-    tasks = [task for task in tasks_by_cell(loop).get(cell, ()) if task is not running]
+    tasks = [task for task in tasks_by_cell(cell.host).get(cell, ()) if task is not running]
     if (index := _index_of(loop)) is not None:
         index.last_turns[cell] = cell.number
     return tasks
 
 
-def start_indexing(loop: asyncio.AbstractEventLoop) -> None:
-    """Index a loop whose tasks have just become many, while the first scan is still short."""
-    if _index_of(loop) is None:
-        tasks_by_cell(loop)
+def index_if_many(host: Host) -> None:
+    """Start the index if the tasks have become many. Called while they grow, so that the first scan is short."""
+    if _index_of(host.loop) is None:
+        tasks_by_cell(host)
 
 
 def stop_indexing(loop: asyncio.AbstractEventLoop) -> None:

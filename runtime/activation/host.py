@@ -35,7 +35,7 @@ from ..flow.slices import BUDGET, CHECK, TASK, UPDATE, Job, consume, run_slice, 
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
-from .handler_tasks import stop_indexing, tasks_by_cell
+from .handler_tasks import CHECK_EVERY, index_if_many, stop_indexing, tasks_by_cell
 from .idempotency import Remembered, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
@@ -103,6 +103,7 @@ class Host:
         self.log = get_logger("ringcast").bind(node=node_id)
         self.activations = 0
         self._epochs = 0
+        self._on_starts = 0
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
@@ -343,6 +344,12 @@ class Host:
 
     # ---- failure and shutdown --------------------------------------------------------------------
 
+    def note_on_start(self) -> None:
+        """Count a call of `on_start`, where actors often start long-lived tasks."""
+        self._on_starts += 1
+        if self._on_starts % CHECK_EVERY == 0:
+            index_if_many(self)
+
     def started(self, cell: Cell) -> None:
         """Report that a spawned actor has started. A supervisor is reported later, once its children have."""
         if cell.spawn_state is None:
@@ -414,7 +421,7 @@ class Host:
             cost += CHECK
             if cell.is_registered and is_due(cell):
                 if tasks is None:
-                    tasks = tasks_by_cell(self.loop)
+                    tasks = tasks_by_cell(self)
                 cost += UPDATE * (1 + len(cell.queue or ()))
                 self.retire_now(cell, reason, tasks)
                 if cell.is_registered:
@@ -547,14 +554,14 @@ class Host:
         This is one step of the loop however many cells there are: a cell left for a later slice could still act.
         Only the `on_stop` hooks of idle actors are started in slices.
         """
-        tasks = tasks_by_cell(self.loop)
+        tasks = tasks_by_cell(self)
         cells = self.cells()
         hooks: list[Cell] = []
         for cell in cells:
             cell.children = None  # local children are fenced too; remote ones see that this node is lost
         for cell in cells:
             was_going = cell.retiring is not None
-            running = [envelope for envelope, *_ in (cell.side or {}).values()]
+            running = [envelope for envelope, *_ in cell.side_turns]
             if cell.current is not None:
                 running.append(cell.current)
             cell.retiring = FENCED

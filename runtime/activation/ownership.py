@@ -196,7 +196,7 @@ class Ownership:
             if cell.partition == UNCOUNTED:
                 cell.partition = partition = _NUMBERS[partition_of(key_hash(cell.kind.name, cell.key))]
                 share.running[partition] += 1
-            yield CHECK
+            yield 2 * CHECK
         if self._recounts.pop(token, None) is None:
             return  # a fence has released the bulk count
         if not self._left and not self._ended:

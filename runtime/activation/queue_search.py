@@ -31,41 +31,41 @@ class QueueIndex:
         self._queue = queue
         self._entries: OrderedDict[int, tuple[int, Envelope]] = OrderedDict()
         """The serial number and the message, by the message's identity, in queue order."""
-        self._serials: dict[object, int] = {}
+        self._by_key: dict[object, tuple[int, Envelope]] = {}
         self._taken: list[int] = []
         self._count = 0
 
-    def find(self, key: object) -> int | None:
-        """Return the position of the message with this `key_of`, if the queue has it. The queue must not be empty."""
+    def find(self, key: object) -> tuple[int, Envelope] | None:
+        """Return the position and the message with this `key_of`, if queued. The queue must not be empty."""
         self._update()
         if len(self._entries) != len(self._queue):  # other code has removed messages from the middle
             self._entries.clear()
-            self._serials.clear()
+            self._by_key.clear()
             self._update()
-        serial = self._serials.get(key)
-        if serial is None:
+        if key not in self._by_key:
             return None
+        serial, envelope = self._by_key[key]
         head = self._entries[id(self._queue[0])][0]
-        return serial - head - (bisect_left(self._taken, serial) - bisect_left(self._taken, head))
+        return serial - head - (bisect_left(self._taken, serial) - bisect_left(self._taken, head)), envelope
 
     def taken(self, envelope: Envelope) -> None:
         """Record that a message was taken out of the queue."""
         if (entry := self._entries.pop(id(envelope), None)) is not None:
             insort(self._taken, entry[0])
-            self._forget(*entry)
+            self._forget(entry)
 
     def _update(self) -> None:
         entries, head = self._entries, id(self._queue[0])
         while entries and next(iter(entries)) != head:
-            self._forget(*entries.popitem(last=False)[1])
+            self._forget(entries.popitem(last=False)[1])
         new = list(takewhile(lambda envelope: id(envelope) not in entries, reversed(self._queue)))
         for envelope in reversed(new):
-            self._serials[key_of(envelope)] = self._count = self._count + 1
-            entries[id(envelope)] = self._count, envelope
+            self._count += 1
+            self._by_key[key_of(envelope)] = entries[id(envelope)] = self._count, envelope
 
-    def _forget(self, serial: int, envelope: Envelope) -> None:
-        if self._serials.get(key := key_of(envelope)) == serial:
-            del self._serials[key]
+    def _forget(self, entry: tuple[int, Envelope]) -> None:
+        if self._by_key.get(key := key_of(entry[1])) is entry:
+            del self._by_key[key]
 
 
 class QueueSearch:
@@ -75,11 +75,11 @@ class QueueSearch:
         """Start with no indexes."""
         self._indexes: dict[int, QueueIndex] = {}
 
-    def find(self, queue: deque[Envelope], key: object) -> int | None:
-        """Return the position of the message with this `key_of`, if the queue has it."""
+    def find(self, queue: deque[Envelope], key: object) -> tuple[int, Envelope] | None:
+        """Return the position and the message with this `key_of`, if queued."""
         for position, envelope in enumerate(islice(queue, HEAD)):
             if key_of(envelope) == key:
-                return position
+                return position, envelope
         if len(queue) <= HEAD:
             return None
         index = self._indexes.get(id(queue))
@@ -90,10 +90,10 @@ class QueueSearch:
 
     def take(self, queue: deque[Envelope], key: object) -> Envelope | None:
         """Remove and return the message with this `key_of`, if the queue has it."""
-        position = self.find(queue, key)
-        if position is None:
+        found = self.find(queue, key)
+        if found is None:
             return None
-        envelope = queue[position]
+        position, envelope = found
         del queue[position]
         if (index := self._indexes.get(id(queue))) is not None:
             index.taken(envelope)

@@ -95,6 +95,8 @@ class Registry:
         """The earliest time at which a replication message may open a connection, by member."""
         self._connect_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._deadline = 0.0
+        """The leader's deadline for which `_timer` is set."""
         self._classes = ClassFetcher(host, system)
         self.hosts = HostChoice(host, system, self._leader, self._execute, self.locate)
         self.starts = Starts(host, system, self._leader, self._execute, self._classes)
@@ -220,9 +222,13 @@ class Registry:
         self._execute(self._leader.flush())
         self._flush_scheduled = False
         self._send_outbox(monotonic())
+        deadline = self._leader.next_deadline()
         if self._timer is not None:
+            if deadline == self._deadline:
+                return
             self._timer.cancel()
-        delay = max(self._leader.next_deadline() - monotonic(), 0.01)
+        self._deadline = deadline
+        delay = max(deadline - monotonic(), 0.01)
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
     def _send_outbox(self, now: float) -> None:

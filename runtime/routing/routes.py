@@ -107,6 +107,8 @@ class Routes:
         self._lease_watch = lease_watch
         self._calls = calls
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
+        self._links: dict[Link, None] = {}
+        """The links that may have routes. Only such routes queue messages, so a new view skips the local ones."""
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
         self.has_registry = False
         """Whether spawned actors can be looked up. False on a client, whose gateway does the lookup."""
@@ -156,7 +158,7 @@ class Routes:
             route.held = 0
             route.ask_load = route.tell_load = None
             if link is not None:
-                link.routes[route] = None
+                link.routes[route] = self._links[link] = None
                 self._credit(route, wire.WINDOW if link.is_up else 0)
                 if not link.is_up:
                     link.connect_soon()
@@ -210,7 +212,8 @@ class Routes:
         """Invalidate all routes, and immediately resolve those with queued messages."""
         self.invalidate()
         self.view_number = number
-        for route in [route for route in self._routes.values() if route.waiting]:
+        self._links = {link: None for link in self._links if link.routes}
+        for route in [route for link in self._links for route in link.routes if route.waiting]:
             self._resolve_or_fail(route)
 
     def _resolve_or_fail(self, route: Route) -> None:

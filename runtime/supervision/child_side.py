@@ -141,7 +141,7 @@ class ChildSide:
         epoch = cell.epoch
 
         def give_up() -> None:
-            running = [envelope for envelope, *_ in (cell.side or {}).values()]
+            running = [envelope for envelope, *_ in cell.side_turns]
             if cell.current is not None:
                 running.append(cell.current)
             if running and cell.epoch == epoch and cell.retiring is not None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -20,7 +20,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, RingcastError, Unreachable
 
 from ...actors.actor import actor_type
-from ...actors.placement import Local, Placement, check_on
+from ...actors.placement import LeastLoaded, Local, Near, Placement, check_on
 from ...actors.props import Props, props
 from ...actors.ref import SPAWNED, ActorRef, child_name, display, is_spawned, ref_class, require_ref, spawned_path
 from ...actors.supervision import PERMANENT, Restart
@@ -29,7 +29,6 @@ from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
-from ..flow.slices import TASKS_PER_SLICE
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
@@ -43,6 +42,9 @@ LEAVE_DELAY = 1.0
 
 REPORT_TIMEOUT = 5.0
 """Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
+
+DECLARE_BATCH = 32
+"""The number of declared children whose rows and cells are created together. They still start one at a time."""
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -162,11 +164,10 @@ class Spawner:
         if spawn_state is not None:
             spawn_state.declared, spawn_state.is_declaring = frozenset(spec.name for spec in specs), True
         try:
-            for count, spec in enumerate(specs, start=1):
-                if count % TASKS_PER_SLICE == 0:  # renewing a local child never suspends
-                    await asyncio.sleep(0)
-                if spawn_state is None or not spawn_state.is_removed(spec.name):
-                    declared.append((await self._declared(parent, spec, kept), spec.restart))
+            for batch in _batches(specs):
+                wanted = [spec for spec in batch if spawn_state is None or not spawn_state.is_removed(spec.name)]
+                refs = await _all_of([self._declared(parent, spec, kept) for spec in wanted])
+                declared += [(ref, spec.restart) for ref, spec in zip(refs, wanted, strict=True)]
             await self._lifecycle.supervisors.take_over(parent, children)
             self._lifecycle.supervisors.execute(parent, children, children.declare(declared, monotonic()))
         finally:
@@ -507,6 +508,27 @@ class Spawner:
 
     async def _on_load(self) -> int:
         return self._host.count()
+
+
+def _batches(specs: list[ChildSpec]) -> Iterator[list[ChildSpec]]:
+    """Group children so that they share round trips to the registry, unless their placement depends on each other."""
+    for start in range(0, len(specs), DECLARE_BATCH):
+        batch = specs[start : start + DECLARE_BATCH]
+        placements = (spec.on or actor_type(spec.props.cls).options.placement for spec in batch)
+        if any(isinstance(placement, LeastLoaded | Near) for placement in placements):
+            yield from ([spec] for spec in batch)
+        else:
+            yield batch
+
+
+async def _all_of(spawns: list[Coroutine[Any, Any, ActorRef]]) -> list[ActorRef]:
+    """Run spawns concurrently. If any fail, raise the first error once all have finished."""
+    refs: list[ActorRef] = []
+    for outcome in await asyncio.gather(*spawns, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        refs.append(outcome)
+    return refs
 
 
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:

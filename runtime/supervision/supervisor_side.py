@@ -406,11 +406,12 @@ class SupervisorSide:
 
     def view_changed(self) -> None:
         """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        self._host.run_in_slices(self._review(self._host.cells(), self._registry.locations.view_changed()))
+        self._host.run_in_slices(self._review(self._registry.locations.view_changed()))
 
-    def _review(self, cells: list[Cell], lost: set[tuple[str, Any]]) -> Job:
+    def _review(self, lost: set[tuple[str, Any]]) -> Job:
         locations = self._registry.locations
-        for cell in consume(cells):
+        yield self._host.count() // TASK  # copying a long list of cells takes a slice of its own
+        for cell in consume(self._host.cells()):
             children = cell.children
             for ref in cast("Iterable[ActorRef]", children or ()):
                 name, key = ref._type_name, ref._key

@@ -140,18 +140,20 @@ class WatchHandover:
 
     async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
         """Send records to a backup, and retry while it is a member and the records are current."""
-        while records:
+        sent, batch = 0, records[:BATCH]
+        while sent < len(records):
             member = self._host.kinds.members.get(backup[0])
             if member is None or member.identity != backup:
                 return  # `view_changed` chooses a replacement
             try:
-                await self._system.call(backup[0], "witness", [record.to_wire() for record in records[:BATCH]])
+                if batch:
+                    await self._system.call(backup[0], "witness", [record.to_wire() for record in batch])
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=backup[0], verb="witness", error=str(error))
                 await self._host.wait_for_view(RETRY_DELAY)
             else:
-                records = records[BATCH:]
-            records = [record for record in records if self._made.get(record.id) == record]
+                sent += BATCH
+            batch = [record for record in records[sent : sent + BATCH] if self._made.get(record.id) == record]
 
     # ---- a backup node ---------------------------------------------------------------------------
 

@@ -30,6 +30,7 @@ from ...actors.ref import ActorRef, is_spawned, require_ref
 from ...discovery.member import Identity, View
 from ..activation.envelope import Envelope
 from ..activation.ownership import FENCED
+from ..flow.slices import CHECK, TASK, Job, run_to_end
 from ..registry.registry import HasEnded
 from .spawn_state import require_spawn_state, spawn_state_of
 
@@ -104,6 +105,8 @@ class WatcherSide:
         self._notified: dict[tuple[Target, Target], int] = {}
         """The view number of the last notice, by keyed watcher and target."""
         self._handing: set[asyncio.Task[Any]] = set()
+        self._review: Job = self._review_watches([], set())
+        """Checks the watches against the current view."""
         system.verbs["ended"] = self._on_ended
         system.verbs["rewatch"] = self._on_rewatch
 
@@ -122,7 +125,8 @@ class WatcherSide:
             await self._begin(self._add(Watch(target, watcher=watcher)))
         spawn_state = spawn_state_of(cell)
         if spawn_state is not None and (name, key) in self._by_watcher.get(watcher, {}):
-            spawn_state.watching = {**(spawn_state.watching or {}), (name, key): hint}
+            spawn_state.watching = spawn_state.watching or {}
+            spawn_state.watching[name, key] = hint
             await self._lifecycle.notes.write(spawn_state)
 
     def resume(self, cell: Cell) -> None:
@@ -318,6 +322,7 @@ class WatcherSide:
 
     def fenced(self) -> None:
         """Handle the end of this incarnation: drop actors' watches, and mark the others for registering again."""
+        self._finish_review()
         for number, watch in list(self._watches.items()):
             watch.host = None
             if watch.watcher is not None:
@@ -326,22 +331,38 @@ class WatcherSide:
 
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
-        runs = {member.identity for member in view.members}
-        kinds = self._host.kinds
-        for number, watch in list(self._watches.items()):
-            if watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
+        self._finish_review()
+        self._review = self._review_watches(list(self._watches), {member.identity for member in view.members})
+        self._host.run_in_slices(self._review)
+
+    def _finish_review(self) -> None:
+        """Finish with the previous view. A watch that missed its target's move would report the target as lost."""
+        for _ in self._review:
+            pass
+
+    def _review_watches(self, numbers: list[int], runs: set[Identity]) -> Job:
+        for number in numbers:
+            watch = self._watches.get(number)
+            if watch is not None and watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
                 self._hand_over(number, watch)
-            if watch.seeking is not None or watch.reason is not None:
-                continue  # a lookup or a notice is already in progress
-            name, key = watch.target
-            is_keyed = watch.ref._node is None
-            if watch.host not in runs:
-                if is_keyed and watch.host is not None and not kinds.named(name).is_durable:
-                    self._fire(number, "lost")
-                else:
-                    self._seek(watch, number)
-            elif is_keyed and kinds.owner_or_none(kinds.named(name), key) not in (None, watch.host[0]):
-                self._seek(watch, number)
+                yield TASK
+            yield TASK if self._follow_target(number, runs) else 2 * CHECK
+
+    def _follow_target(self, number: int, runs: set[Identity]) -> bool:
+        """Fire a watch or register it again if its target is lost or has moved; return whether it has."""
+        watch, kinds = self._watches.get(number), self._host.kinds
+        if watch is None or watch.seeking is not None or watch.reason is not None:
+            return False  # it has ended, or a lookup or a notice is already in progress
+        name, key = watch.target
+        is_keyed = watch.ref._node is None
+        if watch.host is None or watch.host not in runs:
+            if is_keyed and watch.host is not None and not kinds.named(name).is_durable:
+                self._fire(number, "lost")
+                return True
+        elif not is_keyed or kinds.owner_or_none(kinds.named(name), key) in (None, watch.host[0]):
+            return False
+        self._seek(watch, number)
+        return True
 
     def _is_owned(self, watch: Watch) -> bool:
         assert watch.watcher is not None, "only the watches of actors move"
@@ -437,5 +458,6 @@ class WatcherSide:
     async def handed_over(self, seconds: float) -> None:
         """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
         end = monotonic() + seconds
+        await run_to_end(self._review)
         while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, RETRY_DELAY))

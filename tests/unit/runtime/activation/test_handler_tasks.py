@@ -1,0 +1,103 @@
+"""The tasks that handlers start end with their activation, also on a loop with too many tasks to scan."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from ringcast import Actor, Backoff, Node, OneForOne, props, tell
+from ringcast.runtime.activation import handler_tasks
+from ringcast.runtime.activation.handler_tasks import SCAN_MAX, TaskIndex
+from tests.unit.runtime.places import Place, eventually, gates
+
+Task = asyncio.Task[Any]
+
+
+class Starter(Actor, supervision=OneForOne(backoff=Backoff(first=0.001))):
+    async def start(self, how: str) -> None:
+        forever = asyncio.Event().wait()
+        context = {"apart": contextvars.Context(), "copied": contextvars.copy_context()}.get(how)
+        gates.seen.append(asyncio.Task(forever) if how == "direct" else asyncio.create_task(forever, context=context))
+
+    async def trip(self) -> None:
+        raise RuntimeError("tripped")
+
+
+@pytest.fixture
+async def crowd(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[asyncio.Event]:
+    """Fill the loop with tasks, which end when the event is set."""
+    monkeypatch.setattr(handler_tasks, "AUDIT_DELAY", 0.05)
+    leave = asyncio.Event()
+    tasks = [asyncio.create_task(leave.wait()) for _ in range(10 * SCAN_MAX)]
+    yield leave
+    leave.set()
+    await asyncio.wait(tasks)
+    asyncio.get_running_loop().set_task_factory(None)
+
+
+async def started(ref: Starter, how: str = "plain") -> Task:
+    await ref.start(how)
+    task: Task = gates.seen.pop()
+    return task
+
+
+async def end_an_actor(node: Node) -> object:
+    """Return the loop's task factory after an activation has ended."""
+    await node.stop(await node.spawn(props(Starter)))
+    return asyncio.get_running_loop().get_task_factory()
+
+
+async def test_a_loop_with_few_tasks_is_left_alone(here: Place) -> None:
+    assert await end_an_actor(here.node) is None
+
+
+@pytest.mark.usefixtures("crowd")
+async def test_only_the_tasks_of_the_ending_activation_are_cancelled(here: Place) -> None:
+    ref = here.node.ref(Starter, "a")
+    own = [await started(ref)]
+    assert isinstance(await end_an_actor(here.node), TaskIndex)
+    own += [await started(ref), await started(ref, "copied")]
+    others = [await started(ref, "apart"), await started(here.node.ref(Starter, "b"))]
+    await here.node.stop(ref)
+    assert all(task.cancelled() for task in own)
+    assert [task.cancel() for task in others] == [True, True]
+
+
+@pytest.mark.usefixtures("crowd")
+async def test_the_audit_cancels_direct_tasks_but_not_those_of_the_next_activation(here: Place) -> None:
+    await end_an_actor(here.node)
+    ref = here.node.ref(Starter, "a")
+    old = await started(ref, "direct")
+    await tell(ref.trip)
+    new = await started(ref, "direct")
+    await eventually(old.cancelled)
+    last = await started(ref, "direct")
+    assert not new.done()
+    await here.node.leave()
+    await eventually(lambda: new.cancelled() and last.cancelled())
+    assert asyncio.get_running_loop().get_task_factory() is None
+
+
+async def test_the_applications_factory_is_used_and_restored(here: Place, crowd: asyncio.Event) -> None:
+    loop, made = asyncio.get_running_loop(), list[Task]()
+
+    def factory(loop: asyncio.AbstractEventLoop, coro: Any, /, **options: Any) -> Task:
+        made.append(asyncio.Task(coro, loop=loop, **options))
+        return made[-1]
+
+    await end_an_actor(here.node)
+    loop.set_task_factory(factory)  # replaces the index
+    ref = here.node.ref(Starter, "a")
+    unrecorded = await started(ref)
+    index = await end_an_actor(here.node)
+    assert isinstance(index, TaskIndex)
+    assert index.__code__ is factory.__code__
+    recorded = await started(ref)
+    crowd.set()
+    await here.node.stop(ref)
+    assert all(task in made and task.cancelled() for task in (unrecorded, recorded))
+    await eventually(lambda: loop.get_task_factory() is factory)

@@ -1,0 +1,137 @@
+"""Work on many activations runs in slices, and stays correct whatever happens between them."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections import Counter
+
+import pytest
+
+from ringcast import Actor, CallError, Node, Seeds, handler, submit, using
+from ringcast.runtime.activation.host import Host
+from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
+from tests.unit.runtime.places import Place, eventually, gates
+
+MANY = 300
+
+
+class Item(Actor):
+    async def ping(self) -> int:
+        return self.context.epoch
+
+    async def block(self) -> None:
+        await gates.passing("gate")
+
+    @handler(read_only=True, cancellable=True)
+    async def read(self) -> None:
+        await gates.passing("gate")
+
+
+class Polite(Item):
+    async def on_stop(self, reason: str) -> None:
+        gates.seen.append(self.context.key)
+
+
+def hold_jobs(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[Job]:
+    """Keep a host's jobs from running, as if their slices had not come yet."""
+    jobs: list[Job] = []
+    monkeypatch.setattr(host, "run_in_slices", jobs.append)
+    return jobs
+
+
+async def test_a_leaving_node_stops_its_actors_a_few_at_a_time(here: Place) -> None:
+    for key in range(MANY):
+        await here.node.ref(Polite, key).ping()
+    leaving, counts = asyncio.create_task(here.node.leave()), set[int]()
+    while len(gates.seen) < MANY and not leaving.done():
+        counts.add(len(gates.seen))
+        await asyncio.sleep(0)
+    await leaving
+    assert sorted(gates.seen) == list(range(MANY))
+    assert len(counts) > 5
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["recount first", "release first"])
+async def test_the_next_owner_waits_for_the_slices(here: Place, monkeypatch: pytest.MonkeyPatch, order: int) -> None:
+    one = here.node
+    before = [await one.ref(Item, key).ping() for key in range(MANY)]
+    kind = one._host.cells()[0].kind
+    share, jobs = kind.share, hold_jobs(one._host, monkeypatch)
+    assert share is not None
+    async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
+        calls = [submit(two.ref(Item, key).ping) for key in range(MANY)]
+        await eventually(lambda: bool(jobs) and sum(call.done() for call in calls) + two._host.count() == MANY)
+        assert min(share.running) > 0
+        assert {cell.actor for cell in two._host.cells()} == {None}
+        monkeypatch.undo()
+        for job in jobs[::order]:
+            await run_to_end(job)
+        after = await asyncio.gather(*calls)
+        assert {key for key in range(MANY) if after[key] == before[key]} == set(kind.cells)
+        assert +Counter(dict(enumerate(share.running))) == Counter(cell.partition for cell in kind.cells.values())
+
+
+async def test_a_fence_during_a_recount_releases_each_count_once(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    one = here.node
+    for key in range(MANY):
+        await one.ref(Polite, key).ping()
+    share, jobs = one._host.cells()[0].kind.share, hold_jobs(one._host, monkeypatch)
+    assert share is not None
+    async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]):
+        await one.wait_for_members(2, 20)
+        monkeypatch.undo()
+        while max(share.running) == 1:
+            assert any(next(job, 0) for job in jobs)
+        one._host.fence()
+        for job in jobs:
+            await run_to_end(job)
+        await eventually(lambda: len(gates.seen) == MANY)
+        assert set(share.running) == {0}
+
+
+async def test_an_error_in_a_later_slice_is_a_failure_of_the_node(here: Place) -> None:
+    def job() -> Job:
+        yield BUDGET
+        raise LookupError
+
+    assert here.node._host.on_failure is not None
+    here.node._host.on_failure = gates.seen.append
+    here.node._host.run_in_slices(job())
+    await eventually(lambda: [type(error) for error in gates.seen] == [LookupError])
+
+
+async def test_calls_that_expire_together_all_fail(place: Place) -> None:
+    ref = place.node.ref(Item, 0)
+    blocked = submit(ref.block)
+    await gates.entered("gate")
+    errors = await asyncio.gather(*(using(ref, timeout=0.02).ping() for _ in range(MANY)), return_exceptions=True)
+    assert all(isinstance(error, CallError) for error in errors)
+    gates.let_go("gate")
+    await blocked
+
+
+async def test_a_reader_cancelled_before_its_first_step_does_not_block_the_actor(here: Place) -> None:
+    ref, router = here.node.ref(Item, 0), here.node._router
+    await ref.ping()
+    (cell,) = here.node._host.cells()
+    message = cell.kind.actor.messages["read"]
+    cell.start_side_turn((message, (), None, router.sink, -1, float("inf"), (), None))
+    assert here.node._host.cancel(cell.kind, cell.key, router.sink, -1, expired=False)
+    await eventually(lambda: cell.side is None)
+    assert await ref.ping()
+
+
+async def test_an_idle_actor_is_freed_without_the_garbage_collector(here: Place) -> None:
+    await here.node.ref(Item, 0).ping()
+    (cell,) = here.node._host.cells()
+    await eventually(lambda: cell.is_idle)
+    assert cell.actor is not None
+    actor = weakref.ref(cell.actor)
+    gc.disable()
+    try:
+        here.node._host.retire_now(cell, "idle", ())
+        assert actor() is None
+    finally:
+        gc.enable()

@@ -1,0 +1,29 @@
+"""A search through the index finds what a scan finds, whatever happens to the queue between searches."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from typing import cast
+
+import pytest
+
+from ringcast.runtime.activation.envelope import Envelope, key_of
+from ringcast.runtime.activation.queue_search import QueueSearch
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_searches_agree_with_a_scan(seed: int) -> None:
+    rng, search, queue, sent = random.Random(seed), QueueSearch(), deque[Envelope](), list[Envelope]()
+    for _ in range(600):
+        for _ in range(rng.choice([0, 1, 6]) if queue else 40):
+            sent.append(cast("Envelope", (None, (), None, rng.choice(["a", "b", None]), len(sent), 0.0, (), None)))
+            queue.append(sent[-1])
+        if rng.random() < 0.05:
+            del queue[rng.randrange(len(queue))]
+        for _ in range(min(len(queue), 100 if rng.random() < 0.01 else rng.randrange(3))):
+            queue.popleft()
+        wanted = rng.choice(sent[-80:])
+        expected, rest = wanted if wanted in queue else None, [one for one in queue if one is not wanted]
+        assert search.take(queue, key_of(wanted)) is expected
+        assert list(queue) == rest
