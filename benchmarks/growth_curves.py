@@ -1,0 +1,404 @@
+"""The workloads of ``python -m benchmarks growth``. Each prepares `size` items and measures one block."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import time
+import uuid
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from ringcast import (
+    Actor,
+    At,
+    Backoff,
+    ChildSpec,
+    DurableActor,
+    Node,
+    NodeConfig,
+    OneForAll,
+    RestForOne,
+    Seeds,
+    Supervisor,
+    handler,
+    props,
+    submit,
+    tell,
+)
+from ringcast.runtime.stores import Claim, MemoryStore, Reply, Write
+from ringcast.runtime.stores.sqlite import SQLiteStore
+
+Measure = Callable[[int], AbstractAsyncContextManager[None]]
+Workload = Callable[[int, Measure], Coroutine[Any, Any, None]]
+
+SAMPLES = 50
+"""The number of operations measured where `size` is the number of bystanders."""
+LIMIT = 600.0
+"""Seconds after which a workload gives up waiting."""
+AT_ONCE = Backoff(first=0.001, limit=0.001)
+
+
+@dataclass(frozen=True)
+class Curve:
+    """A workload, and what is expected of it.
+
+    Attributes:
+        run: The workload.
+        is_sliced: Whether the node sets the pace. Otherwise the workload itself starts everything in one step.
+        collects: Whether the garbage collector runs. Its pauses would hide the steps of the other curves.
+        largest: The largest size.
+        is_quick: Whether ``--quick`` includes the curve without being asked to.
+    """
+
+    run: Workload
+    is_sliced: bool = False
+    collects: bool = False
+    largest: int = 100_000
+    is_quick: bool = True
+
+
+class Countdown:
+    """Lets a workload wait for events in its actors. Polling would be measured too."""
+
+    def __init__(self) -> None:
+        self.expect(0)
+
+    def expect(self, count: int) -> None:
+        self._left, self._done = count, asyncio.Event()
+
+    def tick(self) -> None:
+        self._left -= 1
+        if self._left == 0:
+            self._done.set()
+
+    async def wait(self) -> None:
+        await asyncio.wait_for(self._done.wait(), LIMIT)
+
+
+events = Countdown()
+
+
+class Plain(Actor):
+    async def ping(self) -> None:
+        pass
+
+
+class Polite(Plain):
+    async def on_stop(self, reason: str) -> None:
+        events.tick()
+
+
+class Device(Plain):
+    async def on_start(self) -> None:
+        self._listener = asyncio.create_task(asyncio.Event().wait())
+        events.tick()
+
+    async def trip(self) -> None:
+        raise RuntimeError("tripped")
+
+
+class House(Supervisor, supervision=OneForAll(backoff=AT_ONCE)):
+    def __init__(self, size: int) -> None:
+        self._size = size
+
+    def children(self) -> Sequence[ChildSpec]:
+        return [ChildSpec(props(Device), name=str(number)) for number in range(self._size)]
+
+
+class Chain(House, supervision=RestForOne(max_restarts=2 * SAMPLES, backoff=AT_ONCE)):
+    pass
+
+
+class Desk(Plain):
+    def __init__(self) -> None:
+        self._news = asyncio.Event()
+
+    @handler(cancellable=True)
+    async def work(self) -> None:
+        await self._news.wait()
+
+    @handler(read_only=True)
+    async def poll(self) -> None:
+        events.tick()
+        await self._news.wait()
+
+    @handler(read_only=True)
+    async def publish(self) -> None:
+        self._news.set()
+
+    @handler(read_only=True)
+    async def feed(self) -> AsyncGenerator[int]:
+        yield 0
+        await self._news.wait()
+
+
+class WideDesk(Desk, mailbox=100_000):
+    pass
+
+
+class Account(DurableActor[dict[str, int]], name="growth.Account"):
+    async def plan(self, name: str, when: float) -> None:
+        await self.context.remind(name, At(when), self.book)
+
+    async def book(self) -> None:
+        events.tick()
+
+    async def fill(self, size: int) -> None:
+        self.state.update((str(number), number) for number in range(size))
+
+    async def size(self) -> int:
+        return len(self.state)
+
+
+def a_node(**options: Any) -> Node:
+    defaults: dict[str, Any] = {"cluster": f"growth-{uuid.uuid4().hex[:8]}", "discovery": [], "store": "memory:"}
+    return Node(config=NodeConfig(ask_timeout=LIMIT, drain_timeout=LIMIT), **defaults | options)
+
+
+async def activate(node: Node, cls: type[Plain], keys: range) -> None:
+    for key in keys:
+        await node.ref(cls, key).ping()
+
+
+async def a_tree(node: Node, cls: type[House], size: int) -> House:
+    events.expect(size)
+    tree = await node.spawn(props(cls, size))
+    await events.wait()
+    return tree
+
+
+async def open_streams(node: Node, size: int) -> list[AsyncGenerator[int]]:
+    streams = [node.ref(Desk, 0).feed() for _ in range(size)]
+    for stream in streams:
+        await anext(stream)
+    return streams
+
+
+async def new_actors(size: int, measure: Measure) -> None:
+    """Activate keyed actors, with the garbage collector running."""
+    async with a_node() as node, measure(size):
+        await activate(node, Plain, range(size))
+
+
+async def spawn(size: int, measure: Measure) -> None:
+    """Start a supervisor with its children."""
+    async with a_node() as node, measure(size):
+        await a_tree(node, House, size)
+
+
+async def spawn_on_two(size: int, measure: Measure) -> None:
+    """Start them on two nodes that share the event loop."""
+    store = MemoryStore()
+    async with (
+        a_node(store=store) as node,
+        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], store=store),
+    ):
+        await a_tree(node, House, SAMPLES)  # connects the nodes
+        async with measure(size):
+            await a_tree(node, House, size)
+
+
+async def stop(size: int, measure: Measure) -> None:
+    """Stop spawned actors at once."""
+    async with a_node() as node:
+        refs = [await node.spawn(props(Plain)) for _ in range(size)]
+        async with measure(size):
+            await asyncio.gather(*map(node.stop, refs))
+
+
+async def restart_all(size: int, measure: Measure) -> None:
+    """Restart the children of a OneForAll supervisor, each of which has a task."""
+    async with a_node() as node:
+        device = await (await a_tree(node, House, size)).child("0")
+        events.expect(size)
+        async with measure(size):
+            await tell(device.trip)
+            await events.wait()
+
+
+async def one_child(size: int, measure: Measure) -> None:
+    """Find, restart and remove the last child of a RestForOne supervisor."""
+    async with a_node() as node:
+        chain = await a_tree(node, Chain, size)
+        await chain.remove_child("0")
+        async with measure(SAMPLES):
+            for name in map(str, reversed(range(size - SAMPLES, size))):
+                events.expect(1)
+                await tell((await chain.child(name)).trip)
+                await events.wait()
+                await chain.remove_child(name)
+
+
+async def leave(size: int, measure: Measure) -> None:
+    """Leave with actors that have `on_stop`."""
+    async with a_node() as node:
+        await activate(node, Polite, range(size))
+        events.expect(size)
+        async with measure(size):
+            leaving = asyncio.create_task(node.leave())
+            await events.wait()
+        await leaving
+
+
+async def join(size: int, measure: Measure) -> None:
+    """Hand half of the keyed actors to a node that joins on another thread."""
+
+    store = MemoryStore()
+
+    async def visit() -> None:
+        async with a_node(cluster=node.cluster, discovery=[Seeds([node.address])], store=store) as other:
+            await activate(other, Plain, range(SAMPLES))  # answered when their partitions are handed over
+
+    async with a_node(store=store) as node:
+        await asyncio.to_thread(asyncio.run, visit())  # imports and caches
+        await activate(node, Plain, range(size))
+        async with measure(size):
+            await asyncio.to_thread(asyncio.run, visit())
+
+
+async def beside_streams(size: int, measure: Measure) -> None:
+    """Stop an actor while another has open streams."""
+    async with a_node() as node:
+        streams = await open_streams(node, size)
+        refs = [await node.spawn(props(Plain)) for _ in range(SAMPLES)]
+        async with measure(SAMPLES):
+            for ref in refs:
+                await node.stop(ref)
+        for stream in streams:
+            await stream.aclose()
+
+
+async def close_streams(size: int, measure: Measure) -> None:
+    """Close one actor's streams in random order, and call it after each."""
+    async with a_node() as node:
+        streams = random.Random(1).sample(await open_streams(node, size), size)
+        async with measure(size):
+            for stream in streams:
+                await stream.aclose()
+                await node.ref(Desk, 0).ping()
+
+
+async def long_poll(size: int, measure: Measure) -> None:
+    """Answer the `read_only` calls that wait at one actor."""
+    async with a_node() as node:
+        desk = node.ref(Desk, 0)
+        events.expect(size)
+        calls = [submit(desk.poll) for _ in range(size)]
+        await events.wait()
+        async with measure(size):
+            await desk.publish()
+            await asyncio.gather(*calls)
+
+
+async def cancel(size: int, measure: Measure, cls: type[Desk] = Desk) -> None:
+    """Cancel, in random order, the calls that wait for a busy actor."""
+    async with a_node() as node:
+        desk = node.ref(cls, 0)
+        work = submit(desk.work)
+        calls = random.Random(1).sample([submit(desk.ping) for _ in range(size)], size)
+        async with measure(size):
+            for call in calls:
+                call.cancel()
+            await asyncio.wait(calls)
+        work.cancel()
+
+
+async def cancel_queued(size: int, measure: Measure) -> None:
+    """Cancel them in a mailbox that has room for all."""
+    await cancel(size, measure, WideDesk)
+
+
+async def reminders_due(size: int, measure: Measure) -> None:
+    """Fire the overdue reminders of stored actors."""
+    with TemporaryDirectory() as folder:
+        options = {"cluster": "growth-reminders", "store": f"sqlite:///{folder}/state.db"}
+        due, margin = 0.0, 0.25 + size / 4000
+        while time.time() > due:  # none may fire before the measurement; a busy machine needs a larger margin
+            margin *= 2
+            async with a_node(**options) as node:
+                due = time.time() + margin
+                for start in range(0, size, 100):
+                    await asyncio.gather(*(node.ref(Account, start + key).plan("due", due) for key in range(100)))
+        events.expect(size)
+        await asyncio.sleep(due - time.time())
+        node = a_node(**options)
+        async with measure(size):
+            await node.start()
+            await events.wait()
+        await node.leave()
+
+
+async def reminders_of_one(size: int, measure: Measure) -> None:
+    """Give one durable actor its reminders, one call for each."""
+    async with a_node() as node, measure(size):
+        for number in range(size):
+            await node.ref(Account, 0).plan(str(number), time.time() + 86_400)
+
+
+async def large_state(size: int, measure: Measure) -> None:
+    """Call a durable actor without changing its state, a dict of that many entries."""
+    async with a_node() as node:
+        account = node.ref(Account, 0)
+        await account.fill(size)
+        await account.size()
+        async with measure(SAMPLES):
+            for _ in range(SAMPLES):
+                await account.size()
+
+
+async def prune(size: int, measure: Measure) -> None:
+    """Delete expired idempotency replies from SQLite."""
+    with TemporaryDirectory() as folder:
+        store = SQLiteStore(Path(folder, "state.db"))
+        await store.open()
+        claimed = await store.claim(Claim("row", "lineage", 1, "node"))
+        assert claimed is not None
+        replies = tuple(Reply(f"call {number}", b"reply", 1.0) for number in range(size))
+        await store.write(Write("row", claimed.ver, os.urandom(16), 0, b"state", None, replies))
+        async with measure(size):
+            assert await store.prune(time.time()) == size
+        await store.close()
+
+
+async def classes(size: int, measure: Measure) -> None:
+    """Use each of many actor classes for the first time."""
+    names = [f"Table{number}" for number in range(size - 20)]  # a node hosts at most 10,000, with those above
+    globals().update({name: type(name, (Plain,), {"__module__": __name__}) for name in names})
+    async with (
+        a_node() as node,
+        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], hosts=[], store=None) as caller,
+    ):
+        await caller.ref(Plain, 0).ping()
+        async with measure(SAMPLES):
+            for name in names[-SAMPLES:]:
+                await caller.ref(globals()[name], 0).ping()
+    for name in names:
+        del globals()[name]
+
+
+CURVES = {
+    "activate": Curve(new_actors, collects=True),
+    "spawn": Curve(spawn),
+    "spawn-on-two": Curve(spawn_on_two, largest=10_000, is_quick=False),
+    "stop": Curve(stop),
+    "restart-all": Curve(restart_all, is_sliced=True),
+    "one-child": Curve(one_child, is_sliced=True),
+    "leave": Curve(leave, is_sliced=True),
+    "join": Curve(join, is_sliced=True),
+    "streams": Curve(beside_streams, is_sliced=True),
+    "close-streams": Curve(close_streams, is_sliced=True),
+    "long-poll": Curve(long_poll),
+    "cancel": Curve(cancel),
+    "cancel-queued": Curve(cancel_queued),
+    "reminders-due": Curve(reminders_due, is_sliced=True, is_quick=False),
+    "reminders": Curve(reminders_of_one, largest=10_000, is_quick=False),
+    "large-state": Curve(large_state, is_quick=False),
+    "prune": Curve(prune, is_sliced=True, is_quick=False),
+    "classes": Curve(classes, largest=10_000),
+}
