@@ -7,6 +7,8 @@ import gc
 import sys
 from typing import Any
 
+from .gc_pacing import paced_collections
+
 __all__ = ["run"]
 
 
@@ -14,9 +16,15 @@ def run(main: Any) -> Any:
     """Run a coroutine and return its result, using uvloop if it is installed: ``ringcast.run(main())``.
 
     Existing objects, such as imported modules, are first excluded from garbage collection with `gc.freeze`. Scanning
-    them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly.
+    them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly. Full collections
+    that take long are spaced out, unless the program sets its own thresholds with `gc.set_threshold`.
     """
     gc.freeze()
+    with paced_collections():
+        return _run_loop(main)
+
+
+def _run_loop(main: Any) -> Any:
     return run_on_new_loop(main)
 
 

@@ -14,13 +14,14 @@ import functools
 import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
-from ...actors.actor import ActorType, actor_type, imported_types
+from ...actors.actor import ActorType, actor_type, imported_type, imported_types
 from ...actors.durable import DurableActor
 from ...actors.props import unsubscripted
 from ...actors.ref import is_spawned
@@ -432,8 +433,8 @@ class NodeStore:
     def _actor(self, row_name: str) -> ActorType | None:
         """Return the imported durable class with this row name, if any."""
         self._host.kinds.built_in_class(row_name)  # imports it, if it is one of ringcast's own
-        for actor in (*self._forms, *imported_types()):
-            if actor.cls.__is_durable__ and _row_name(actor) == row_name:
+        for actor in chain([imported_type(row_name)], self._forms):  # only the forms have classes sent by value
+            if actor is not None and actor.cls.__is_durable__ and _row_name(actor) == row_name:
                 return actor
         return None
 

@@ -107,7 +107,7 @@ def _envelopes(cell: Cell) -> list[Envelope]:
     if cell.task is None and not cell.queue and not cell.side:
         return []  # most activations are idle
     running = [] if cell.current is None else [cell.current]
-    return [*running, *(envelope for envelope, *_ in (cell.side or {}).values()), *(cell.queue or ())]
+    return [*running, *(envelope for envelope, *_ in cell.side_turns), *(cell.queue or ())]
 
 
 def _caller(asker: Sink, cluster: str) -> Identity | None:

@@ -30,7 +30,7 @@ def activities(cell: Cell) -> list[Activity]:
         runner = cell.host.runners.tasks.get(cell.task)
         line = _line(runner and runner.pump) or _line(cell.task.get_coro())  # an inline turn is inside the pump
         turns.append((cell.current[0].name, cell.since, "the save of its state" if cell.is_saving else line))
-    for envelope, task, since, _ in list((cell.side or {}).values())[:LISTED_MAX]:
+    for envelope, task, since, _ in list(cell.side_turns)[:LISTED_MAX]:
         turns.append((envelope[0].name, since, _line(task.get_coro())))
     return [{"method": method, "seconds": round(now - since, 3), "at": at} for method, since, at in turns]
 
@@ -39,8 +39,8 @@ def awaited(cell: Cell) -> list[Awaited]:
     """Return the asks that an actor's turns wait for, directly or in tasks that they started, oldest first."""
     if cell.current is None and not cell.side:
         return []
-    calls = _calls([cell.task, *(task for _, task, _, _ in (cell.side or {}).values())])
-    calls = calls or _calls(list(tasks_by_cell(cell.host.loop).get(cell, ())))  # a task group, or `asyncio.wait`
+    calls = _calls([cell.task, *(task for _, task, _, _ in cell.side_turns)])
+    calls = calls or _calls(list(tasks_by_cell(cell.host).get(cell, ())))  # a task group, or `asyncio.wait`
     host = cell.host
     found: list[Awaited] = []
     for call in sorted(calls, key=lambda call: call.number)[:LISTED_MAX]:

@@ -38,7 +38,7 @@ def restarts(cell: Cell) -> int:
 def turns(cell: Cell) -> list[tuple[Envelope, float]]:
     """Return the message and the monotonic start time of each running turn."""
     exclusive = [] if cell.current is None else [(cell.current, cell.since)]
-    return exclusive + [(envelope, since) for envelope, _, since, _ in (cell.side or {}).values()]
+    return exclusive + [(envelope, since) for envelope, _, since, _ in cell.side_turns]
 
 
 def running(cell: Cell) -> list[RunningTurn]:
