@@ -16,7 +16,7 @@ import inspect
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Generator
+from collections.abc import AsyncIterator, Callable, Generator
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -56,7 +56,7 @@ def ringcast_node(request: pytest.FixtureRequest, ringcast_store: Store, ringcas
     return node
 
 
-def _node_fixture() -> Any:
+def _node_fixture() -> Callable[..., AsyncIterator[Node]]:
     """Return a new fixture function, because pytest-asyncio marks the one that it is given."""
 
     async def run_node(ringcast_store: Store, ringcast_options: dict[str, Any]) -> AsyncIterator[Node]:
@@ -140,13 +140,13 @@ def pytest_runtest_teardown() -> Generator[None, None, None]:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Parametrize each simulated test by seed."""
     if getattr(metafunc.function, "is_ringcast_simulated", False):
-        first, count = metafunc.config.getoption("ringcast_seed"), metafunc.config.getoption("ringcast_seeds")
+        first, count = metafunc.config.option.ringcast_seed, metafunc.config.option.ringcast_seeds
         seeds = range(first, first + count)
         metafunc.parametrize("ringcast_seed", seeds, ids=[f"seed {seed}" for seed in seeds])
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> object:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """Add the replay command to the exception of a failed simulated test."""
     try:
         return (yield)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, StoreError
 
-from ...actors.ref import display
+from ...actors.ref import display, is_spawned
 from ...discovery.partitions.groups import BUILT_IN
 from ..codec.extensions import Code
 from ..codec.records import content_of
@@ -44,6 +44,8 @@ class StoredActor:
         """Raise `ConfigError` unless `kind` is a durable class of the application."""
         if not kind.is_durable or kind.name.startswith(BUILT_IN):
             raise ConfigError(f"{kind.name} is not one of the application's durable classes on node {host.node_id}")
+        if is_spawned(key):
+            raise ConfigError(f"{display(kind.name, key)} is a spawned actor, not a keyed one")
         self._host, self._store, self._kind, self._key = host, store, kind, key
         self._row = store.row_of(kind.actor, key)
         self.name = display(kind.name, key)

@@ -11,7 +11,7 @@ import json
 from typing import Any
 from uuid import UUID
 
-__all__ = ["actor_of_row", "reply_key", "row_id", "row_prefix"]
+__all__ = ["actor_of_row", "reply_key", "row_id", "row_prefix", "tuple_key"]
 
 ROW_BYTES_MAX = 1500
 """Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
@@ -51,6 +51,13 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
         return str(class_name), _key(key)
     except (TypeError, ValueError):
         return None
+
+
+def tuple_key(text: str) -> Any:
+    """Parse a tuple key as it is written in a row's name, or raise `ValueError`."""
+    if not isinstance(parts := json.loads(text), list):
+        raise ValueError("it is not a JSON array")
+    return _key(parts)
 
 
 def reply_key(method: str, key: str) -> str:
