@@ -136,3 +136,7 @@ def _show(listed: list[Answer], sort: str | None) -> None:
         ),
         optional=("class", "supervisor", *OPTIONAL_COLUMNS.get(sort, ("failures", "restarts", "running"))),
     )
+    for actor in listed:
+        for one in actor.get("failing_reminders", ()):
+            what = f"reminder {one['name']!r} is failing ({one['failures']} in a row)"
+            print_line(f"{actor['actor']}: {what}: {one['why']}", bad=True)

@@ -17,14 +17,15 @@ import click
 
 import ringcast
 
-from ..node.control import KEY_KINDS
 from .actors import actors
 from .doctor import doctor
 from .drain import dissolve, drain
 from .environment import normalise_environment
+from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .plan import plan
 from .secret import secret
+from .state import state
 from .status import status
 from .tables import print_line, show
 from .tasks import tasks
@@ -49,6 +50,7 @@ cli.add_command(tasks)
 cli.add_command(drain)
 cli.add_command(dissolve)
 cli.add_command(status)
+cli.add_command(state)
 cli.add_command(actors)
 cli.add_command(top)
 cli.add_command(why)
@@ -88,28 +90,22 @@ def members(options: QueryOptions) -> None:
 
 @cli.command()
 @query_options
-@click.argument("wanted", metavar="CLASS")
-@click.argument("key")
-@click.option("--int", "kind", flag_value="int", help="KEY is an integer. Put `--` before a negative KEY.")
-@click.option("--bytes", "kind", flag_value="bytes", help="KEY is bytes, in hexadecimal.")
-@click.option("--uuid", "kind", flag_value="uuid", help="KEY is a UUID.")
+@actor_arguments
 def locate(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None:
     """Show which node owns an actor.
 
     Looks up the actor with the given CLASS and KEY on the hash ring, and shows whether it is active on that node. KEY
-    is a string unless --int, --bytes or --uuid is given. `ringcast why` tells more.
+    is a string unless --int, --bytes, --uuid or --tuple is given. `ringcast why` tells more.
     """
-    kind = kind or "str"
-    try:
-        KEY_KINDS[kind](key)
-    except ValueError as error:
-        raise click.UsageError(f"KEY {key!r} cannot be read as {kind}: {error}") from None
+    kind = checked_kind(kind, key)
     place = run(options.inquiry().locate(wanted, kind, key))
     if options.as_json:
         print_json({"node" if name == "id" else name: value for name, value in place.items()})
     else:
-        state = {True: "active", False: "not active", None: "the node does not answer"}[place["active"]]
-        print_line(f"{place['actor']}: node {place['id']} ({place['address']}), {state}", bad=place["active"] is None)
+        activity = {True: "active", False: "not active", None: "the node does not answer"}[place["active"]]
+        print_line(
+            f"{place['actor']}: node {place['id']} ({place['address']}), {activity}", bad=place["active"] is None
+        )
         if sys.stdout.isatty():
             print_line(f"`ringcast why {shlex.join([wanted, key] if kind == 'str' else [place['actor']])}` tells more")
     if place["active"] is None:

@@ -9,6 +9,7 @@ other invalid request gets ``{"error": text}``.
                                                               what it is waiting for if it is not ready
     {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
+    {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
     {"what": "leave", "node": id}                             hand the actors over and leave
     {"what": "dissolve", "node": id}                          discard the view and start over
     {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
@@ -43,6 +44,7 @@ from ...discovery.transport.knock import TOKEN_BYTES
 from ...security.audit import audit, audit_refusal
 from ...security.channels import CONTROL
 from ...security.streams import accepted
+from ..durable.row_names import tuple_key
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import HEAD, PROTOCOL
 
@@ -60,11 +62,14 @@ MAX_KNOCKS: Final = 10
 LIMIT: Final = 5.0
 """The timeout for one request, in seconds."""
 
+STATE_REQUESTS: Final = ("state", "delete state")
+
 KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "str": str,
     "int": int,
     "bytes": bytes.fromhex,
     "uuid": UUID,
+    "tuple": tuple_key,
 }
 """Key parsers by the request's ``kind``. Each raises ValueError on invalid text."""
 
@@ -174,9 +179,22 @@ class Control:
             request = opened(data)
             if request.get("what") in REQUESTS and not _is_limited(who):
                 return framed(dict(await self._reports.answer(request["what"], request)))
+            if request.get("what") in STATE_REQUESTS and not _is_limited(who):
+                return framed(await self._state(request, asker, who))
         except Exception as error:
             return _refusal(error)
         return self._answer(data, asker, who)
+
+    async def _state(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
+        from ..durable.admin import StoredActor
+
+        key = KEY_KINDS[request["kind"]](request["key"])
+        actor = StoredActor(self._host, self._reports.store, self._reports.kind(request["class"]), key)
+        is_deletion = request["what"] == "delete state"
+        answer = await (actor.delete() if is_deletion else actor.show())
+        event = "state deleted" if is_deletion else "state shown"
+        audit(event, node=self._node.id, who=who, address=asker, by=request.get("by"), actor=actor.name)
+        return answer
 
     def _answer(self, data: bytes, asker: str, who: Identity | None = None) -> bytes:
         try:
@@ -187,7 +205,14 @@ class Control:
     def _answered(self, data: bytes, asker: str, who: Identity | None) -> dict[str, Any]:
         request = opened(data)
         match request.get("what"):
-            case what if _is_limited(who) and what in (*REQUESTS, "tasks", "locate", "leave", "dissolve"):
+            case what if _is_limited(who) and what in (
+                *REQUESTS,
+                *STATE_REQUESTS,
+                "tasks",
+                "locate",
+                "leave",
+                "dissolve",
+            ):
                 self._audit_refusal(asker, who, f"a limited node may not request {what}")
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
             case "leave" | "dissolve" if request.get("node") != self._node.id:

@@ -39,6 +39,10 @@ def matches(row: Mapping[str, Any], state: str | None, waiting: int) -> bool:
     return state in (None, row["state"].partition(":")[0]) and row["mailbox"] >= waiting
 
 
+def _has_state(cell: Cell, lifecycle: Lifecycle, state: str) -> bool:
+    return rows.state(cell, lifecycle) == state or (state == "failing" and bool(rows.failing_reminders(cell)))
+
+
 async def list_actors(kinds: Kinds, lifecycle: Lifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
     """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
     wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
@@ -52,7 +56,7 @@ async def list_actors(kinds: Kinds, lifecycle: Lifecycle, request: Mapping[str, 
         async for batch in slices.over(kind.cells):
             cells = [cell for cell in batch if cell.queue and rows.waiting(cell) >= least] if least else batch
             if state is not None:
-                cells = [cell for cell in cells if rows.state(cell, lifecycle) == state]
+                cells = [cell for cell in cells if _has_state(cell, lifecycle, state)]
             counts[kind.name] = counts.get(kind.name, 0) + len(cells)
             first += cells[: max(limit - len(first), 0)]
             if score is not None:

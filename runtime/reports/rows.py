@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 from ringcast.logger import recent_warnings
 
 from ...actors.ref import SPAWNED, display
+from ..durable.durable_cell import DurableCell
 from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import spawn_state_of
-from .shapes import ActorRow, Failing, RunningTurn
+from .shapes import ActorRow, Failing, FailingReminder, RunningTurn
 from .wording import clipped
 
 if TYPE_CHECKING:
@@ -19,6 +21,9 @@ if TYPE_CHECKING:
     from ..activation.envelope import Envelope
     from ..registry.rows import Row
     from ..supervision.lifecycle import Lifecycle
+
+REMINDERS_MAX = 5
+"""The failing reminders that are listed for one actor."""
 
 KEEPS_FAILING = 3
 """The number of recent failures from which an actor is reported as failing repeatedly."""
@@ -94,7 +99,17 @@ def describe_cell(cell: Cell, lifecycle: Lifecycle) -> ActorRow:
     }
     if row["state"] == "failing" or keeps_failing(cell):
         row["failing"] = failure(cell)
+    if reminders := failing_reminders(cell):
+        row["failing_reminders"] = reminders
     return row
+
+
+def failing_reminders(cell: Cell) -> list[FailingReminder]:
+    """Describe some of the reminders that wait for a retry."""
+    if not isinstance(cell, DurableCell) or not cell.reminders.failures:
+        return []
+    failures = (item for item in cell.reminders.failures.items() if item[0] in cell.reminders.known)
+    return [{"name": name, "failures": one.times, "why": one.why} for name, one in islice(failures, REMINDERS_MAX)]
 
 
 def failure(cell: Cell) -> Failing:

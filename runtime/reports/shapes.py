@@ -56,6 +56,14 @@ class Failing(TypedDict):
     starts_in: float | None
 
 
+class FailingReminder(TypedDict):
+    """A reminder whose last tick failed, with the number of failures in a row."""
+
+    name: str
+    failures: int
+    why: str
+
+
 _OfClass = TypedDict("_OfClass", {"class": str})
 
 
@@ -74,6 +82,7 @@ class ActorRow(_OfClass):
     restarts: int
     failures: int
     failing: NotRequired[Failing]
+    failing_reminders: NotRequired[list[FailingReminder]]
 
 
 class Siblings(TypedDict):

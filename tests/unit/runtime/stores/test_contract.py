@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
@@ -247,6 +248,14 @@ async def test_a_write_that_is_begun_is_told_what_became_of_it(store: Store) -> 
 async def test_the_id_stays_the_same(store: Store) -> None:
     assert await store.open() == await store.open()
     assert len(await store.open()) == 32
+
+
+async def test_a_store_is_new_only_when_it_was_created(store: Any) -> None:
+    assert store.is_new is True
+    await claimed(store)
+    await store.close()
+    await store.open()
+    assert store.is_new is False
 
 
 async def test_closing_twice_is_closing(store: Store) -> None:
