@@ -68,7 +68,7 @@ async def _take(queue: Queue[Note]) -> None:
 
 
 async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> list[Comparison]:
-    count, backlog = int(4000 * scale), int(100_000 * scale)
+    count, backlog = int(2500 * scale), int(100_000 * scale)
     async with Node(discovery=[], hosts=[__name__], store=store) as node:
         empty, full, notes = node.queue("empty", Note), node.queue("full", Note), node.dict("notes", Note)
         books = [node.ref(Notebook, number) for number in range(64)]
@@ -156,4 +156,4 @@ def measure(rounds: int, scale: float) -> Iterator[Comparison]:
         print("arq is not measured: pip install --no-deps arq", file=sys.stderr)
         return
     with redis_server() as server:
-        yield from ringcast.run(_beside_arq(server.address, rounds, int(1000 * scale)))
+        yield from ringcast.run(_beside_arq(server.address, rounds, int(500 * scale)))

@@ -73,7 +73,7 @@ def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list
     return ValueFormat(shared, what, of, schema, functions[0]), functions[1:]
 
 
-def updated(form: ValueFormat, key: Any, stored: bytes | None, fn: Function) -> tuple[bytes, Any]:
+def updated(form: ValueFormat, key: Any, stored: bytes | None, fn: Callable[[Any], Any]) -> tuple[bytes, Any]:
     """Run `fn` on a stored or a new value. Return what to store, and its result; see `Dict.update`."""
     value = _new_value(form, key) if stored is None else form.unpack(stored)[1]
     before = form.pack(value, key)

@@ -40,9 +40,8 @@ class Part(Actor, ABC, name="ringcast:Part"):
     @abstractmethod
     async def _values(self) -> list[bytes]: ...
 
-    @handler(read_only=True)
     async def get(self, key: str) -> bytes | None:
-        """Return a value."""
+        """Return a value. This is not read_only, because that would cost a task for each call."""
         return (await self._read([key])).get(key)
 
     @handler(read_only=True)
@@ -54,10 +53,6 @@ class Part(Actor, ABC, name="ringcast:Part"):
     async def get_many(self, keys: list[str]) -> dict[str, bytes]:
         """Return the values that exist."""
         return await self._read(keys)
-
-    async def set(self, key: str, value: bytes, limits: Any) -> None:
-        """Store a value."""
-        await self._write({key: value}, limits)
 
     async def set_many(self, values: dict[str, Any], limits: Any) -> None:
         """Store values with one write."""

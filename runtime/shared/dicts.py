@@ -9,10 +9,14 @@ import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
+from ringcast.errors import Unreachable
+
 from ...actors.dicts import Cache, Dict
 from ...actors.keys import plain_key
 from ...actors.messages import TIMEOUT_MAX
-from ...actors.verbs import using
+from ...actors.turn import running_turn
+from ...actors.verbs import submit, using
+from ..stores.interfaces import settle
 from .cache_parts import CachePart, Caches
 from .dict_functions import CodeMissing, Function, pack_functions
 from .dict_parts import PARTS, DictPart, Part
@@ -24,8 +28,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 R = TypeVar("R")
 
+_MISSING = object()
+
 CHUNK, CHUNK_BYTES = 1000, 1 << 20
 """The values and bytes at which `set_many` starts another write."""
+
+GATHER_BYTES = 8 << 10
+"""The size up to which concurrent sets of one part share a write."""
 
 PARTS_AT_ONCE = 16
 """Parts that a bulk operation works on at a time. This bounds its memory, and the time that each call waits."""
@@ -43,8 +52,12 @@ class DictHandle(Handle, Dict[Any, Any]):
         self._parts: dict[int, Part] = {}
         self._limits: tuple[float | None, int] | None = None
         self._with_modules = False
+        self._gathered: dict[int, tuple[dict[str, bytes], list[asyncio.Future[None]]]] = {}
+        """By part, the sets of this loop iteration and their callers. They share a write."""
 
     def _part(self, number: int) -> Part:
+        if number in self._gathered:
+            self._send_gathered(number)  # so that no later call overtakes them
         part = self._parts.get(number)
         if part is None:
             self._shared.require_member(self._what)
@@ -53,7 +66,7 @@ class DictHandle(Handle, Dict[Any, Any]):
 
     def _locate(self, key: object) -> tuple[Part, str]:
         text = key_text(key)
-        return self._part(zlib.crc32(text.encode()) % PARTS), text
+        return self._part(_number_of(text)), text
 
     def _pack(self, key: object, value: object) -> bytes:
         return self._format.pack(value, plain_key(key))
@@ -64,12 +77,44 @@ class DictHandle(Handle, Dict[Any, Any]):
     async def get(self, key: Any, default: Any = None) -> Any:
         """See `Dict`."""
         part, text = self._locate(key)
-        return self._value(await part.get(text), default)
+        try:
+            packed = await part.get(text)
+        except Unreachable:
+            packed = (await part.get_many([text])).get(text)  # it is read_only, so the runtime retries it
+        return self._value(packed, default)
 
     async def set(self, key: Any, value: Any) -> None:
         """See `Dict`."""
-        part, text = self._locate(key)
-        await part.set(text, self._pack(key, value), self._limits)
+        text, packed = key_text(key), self._pack(key, value)
+        number = _number_of(text)
+        if self._limits is not None or running_turn() is not None or len(packed) > GATHER_BYTES:
+            await self._part(number).set_many({text: packed}, self._limits)  # a turn's call has the turn's deadline
+            return
+        loop = asyncio.get_running_loop()
+        if number not in self._gathered or len(self._gathered[number][0]) >= CHUNK:
+            self._part(number)
+            self._gathered[number] = {}, []
+            loop.call_soon(self._send_gathered, number)
+        values, callers = self._gathered[number]
+        values[text] = packed
+        callers.append(stored := loop.create_future())
+        await stored
+
+    def _send_gathered(self, number: int) -> None:
+        if number not in self._gathered:
+            return
+        values, callers = self._gathered.pop(number)
+
+        def answer(error: Any) -> None:
+            for caller in callers:
+                settle(caller, None, error)
+
+        try:
+            call = submit(self._parts[number].set_many, values, None)
+        except Exception as error:
+            answer(error)
+        else:
+            call.add_done_callback(lambda _: answer(asyncio.CancelledError() if call.cancelled() else call.exception()))
 
     async def pop(self, key: Any, default: Any = None) -> Any:
         """See `Dict`."""
@@ -159,6 +204,10 @@ class DictHandle(Handle, Dict[Any, Any]):
                 yield self._format.unpack(packed)
 
 
+def _number_of(text: str) -> int:
+    return zlib.crc32(text.encode()) % PARTS
+
+
 async def _each(call: Callable[[T], Awaitable[R]], parts: Sequence[T]) -> list[R]:
     """Return the result for each part. The first error cancels the other calls."""
     places = asyncio.Semaphore(PARTS_AT_ONCE)
@@ -192,10 +241,9 @@ class CacheHandle(DictHandle, Cache[Any, Any]):
 
     async def get_or(self, key: Any, make: Function, /, *args: Any, **kwargs: Any) -> Any:
         """See `Cache`. Callers on one node share the outcome of the first. If that is cancelled, the next goes on."""
-        part, text = self._locate(key)
-        if (packed := await part.get(text)) is not None:
-            return self._value(packed)
-        making, name = self._shared.service(Caches).making, (self.name, text)
+        if (found := await self.get(key, _MISSING)) is not _MISSING:
+            return found
+        making, name = self._shared.service(Caches).making, (self.name, key_text(key))
         while (first := making.get(name)) is not None:
             await asyncio.wait([first])
             if not first.cancelled():

@@ -126,8 +126,8 @@ class KeptInbox(Inbox[T]):
 
     def _begin(self, log: int, taking: Taking) -> None:
         grant = taking.grant
-        if grant.key and not taking.is_held:
-            return  # this node was declared lost since, and another subscriber has the message
+        if not taking.begin():
+            return
         self._current = taking
         self._values.extend(grant.values)
         if self._cursor is None:

@@ -58,6 +58,16 @@ class Taking:
         """Whether the item is still on this node's account."""
         return self.session.held.get(self.grant.key) is self
 
+    def begin(self) -> bool:
+        """Return whether handling may start, or else give the item back.
+
+        A node that was paused or cut off since the grant may have been declared lost, and the item given to another.
+        """
+        self.session.follow_incarnation()
+        if not self.session.has_lease:
+            self.release()
+        return self.is_held or not self.grant.key
+
     def finish(self, failure: tuple[str, float] | None = None) -> asyncio.Future[None]:
         """Report the result. The future resolves when it is stored, or the owner has been unreachable for too long."""
         session = self.session
@@ -102,6 +112,11 @@ class Session:
         self._answered = monotonic()
         self._signal = Signal()
         self.host.background(self._run())
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether the other members certainly still count this node as one of them."""
+        return monotonic() < self.host.gate.until_monotonic
 
     def wake(self) -> None:
         """Have a request sent soon."""
@@ -191,7 +206,8 @@ class Session:
             wait = POLL
             if self._has_news or self._puts or self._takers:
                 wait = await self._exchange()
-                await asyncio.sleep(0)  # lets the callers that were answered join the next request
+                # Callers that were answered join the next request. Without a lease they refuse grants, so slow down.
+                await asyncio.sleep(0 if self.has_lease else RETRY)
             elif not self.held:
                 del self.service.sessions[self._owner._type_name, self._owner._key]
                 return

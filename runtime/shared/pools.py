@@ -83,7 +83,7 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         nodes = sorted(node for node in hosts if counts[node] == fewest)
         loads = await asyncio.gather(*(shared.system.call(node, "load") for node in nodes), return_exceptions=True)
         known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
-        return (known and _on_one_of(shared, class_name, [min(known)[1]])) or self._on
+        return (_on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
 
     async def roster(self) -> list[Any]:
         """Return the argument of `Balancer.follow`, after replacing any actor that was stopped."""

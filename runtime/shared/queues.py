@@ -68,6 +68,8 @@ class QueueHandle(Handle, Queue[T]):
             except asyncio.CancelledError:
                 withdraw(taker)
                 raise
+            if not taking.begin():
+                continue
             try:
                 return taking, self._format.unpack(taking.grant.values[0])[1]
             except StoreError as error:

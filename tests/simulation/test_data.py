@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_nothing_is_lost_or_repeated_without_cause() -> None:
-    simulate(data, range(5))
+    simulate(data, [0, 1, 2, 10, 24])  # in the last two, a grant reaches a paused node
 
 
 def test_an_owner_that_forgets_its_accounts_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -129,3 +129,22 @@ async def test_get_or_makes_a_value_once_in_the_cluster() -> None:
         assert all(isinstance(error, ValueError) for error in await c.node(0).run(lambda node: ask(node, "x")))
         assert await c.node(0).run(give_up) == 8
     assert made == ["7", "x", "8", "8"]
+
+
+@on_one_node
+async def test_concurrent_sets_share_writes_and_are_not_overtaken(node: Node) -> None:
+    counts = node.dict("counts", int)
+    await asyncio.gather(*(counts.set(number % 2, number) for number in range(100)))
+    assert node.stats()["state_saves"] <= 2
+    assert list(await asyncio.gather(counts.set(0, 7), counts.get(0), counts.get(1))) == [None, 7, 99]
+
+
+@simulated
+async def test_a_read_is_repeated_when_its_node_is_lost() -> None:
+    async def read(node: Node) -> list[int | None]:
+        return await asyncio.gather(*map(node.dict("counts", int).get, range(20)))
+
+    async with cluster(3, hosts=[]) as c:
+        await c.node(0).run(lambda node: node.dict("counts", int).set_many({n: n for n in range(20)}))
+        await c.power_off(1)
+        assert await c.node(0).run(read) == list(range(20))
