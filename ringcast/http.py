@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from typing import TYPE_CHECKING
 
 from .runtime.http.extras import require_extra
+from .runtime.http.settings import read_token
 from .runtime.node.http_port import vitals_of
 from .runtime.node.node import Node
 
@@ -15,9 +17,28 @@ if TYPE_CHECKING:
 __all__ = ["operations"]
 
 
-def operations(node: Node) -> Starlette:
-    """Return what ``Node(http=…)`` serves as an ASGI app."""
-    require_extra("http", "ringcast.http.operations")
-    from .runtime.http.operations import operations_app
+def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) -> Starlette:
+    """Return a node's ``/livez``, ``/readyz``, ``/metrics`` and dashboard as an ASGI app.
 
-    return operations_app(partial(vitals_of, node))
+    It answers for this process only, and not while the service's event loop is blocked. ``Node(http=…)`` has neither
+    limit.
+
+    Example::
+
+        app = FastAPI(lifespan=node.lifespan)
+        app.mount("/ringcast", ringcast.http.operations(node))
+
+    Args:
+        node: The node to show. It need not have started.
+        token_file: A private file with the dashboard's token; by default ``RINGCAST_HTTP_TOKEN_FILE``. Without one, the
+            dashboard answers only direct requests on the loopback. Always give one behind a reverse proxy.
+
+    Raises:
+        ConfigError: If ``ringcast[http]`` is not installed, or the token cannot be read.
+    """
+    require_extra("http", "ringcast.http.operations")
+    from .runtime.http.access import Access
+    from .runtime.http.operations import MOUNTED_STREAM, operations_app
+
+    access = Access(read_token(token_file), is_public=False, node=lambda: node.id)
+    return operations_app(partial(vitals_of, node), access, stream_seconds=MOUNTED_STREAM)

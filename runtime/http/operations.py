@@ -1,7 +1,8 @@
-"""The ASGI app with a node's probes."""
+"""The ASGI app with a node's probes, metrics and dashboard."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from starlette.applications import Starlette
@@ -9,11 +10,26 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
+from .access import Access
+from .bridge import LoopBridge
+from .dashboard import dashboard_routes
+from .exposition import render
+from .scraper import Scraper
 from .vitals import Vitals
 
+MOUNTED_STREAM = 10.0
+"""Seconds after which a mounted app ends an event stream, because an open one delays its server's shutdown."""
 
-def operations_app(vitals: Callable[[], Vitals]) -> Starlette:
-    """Return the app for the node that `vitals` describes."""
+
+def operations_app(
+    vitals: Callable[[], Vitals],
+    access: Access,
+    *,
+    port_identity: str | None = None,
+    stream_seconds: float = math.inf,
+) -> Starlette:
+    """Return the app for the node that `vitals` describes. See `Scraper` and `dashboard_routes`."""
+    scraper = Scraper(vitals, port_identity)
 
     async def livez(request: Request) -> Response:
         return PlainTextResponse("ok\n") if vitals().is_alive else PlainTextResponse("given up\n", 503)
@@ -24,4 +40,12 @@ def operations_app(vitals: Callable[[], Vitals]) -> Starlette:
         lines = reasons if "verbose" in request.query_params else ["not ready"]
         return PlainTextResponse("".join(f"{line}\n" for line in lines), 503)
 
-    return Starlette(routes=[Route("/livez", livez), Route("/readyz", readyz)])
+    async def metrics(request: Request) -> Response:
+        nonlocal scraper
+        if scraper.reports is not vitals().reports:  # the node was started again
+            scraper = Scraper(vitals, port_identity)
+        body, content_type = render(await scraper.scrape(), request.headers.get("accept", ""))
+        return Response(body, headers={"Content-Type": content_type})
+
+    dashboard = dashboard_routes(LoopBridge(vitals), access, stream_seconds)
+    return Starlette(routes=[Route("/livez", livez), Route("/readyz", readyz), Route("/metrics", metrics), *dashboard])

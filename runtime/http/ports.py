@@ -15,6 +15,9 @@ from ringcast.errors import ConfigError
 from ...discovery.address import join_address
 from ...security.variables import variable
 
+FEATURE = "http"
+"""The feature under which a member announces its `port_identity`."""
+
 _IMPORTED_IN = os.getpid()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 from concurrent.futures import Future
 
@@ -17,6 +18,14 @@ from ...discovery.threads import LoopThread
 
 GRACE = 6
 """Seconds for which requests in progress may delay a stop."""
+
+
+THREAD = "ringcast http"
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Drop this server's line for each probe. Uvicorn's own switches would silence the application's server too."""
+    return record.threadName != THREAD or record.levelno >= logging.ERROR
 
 
 class _Uvicorn(uvicorn.Server):
@@ -49,8 +58,10 @@ class Server:
         self._uvicorn = _Uvicorn(config)
         self._ended: Future[None] = Future()
         self._ended.set_running_or_notify_cancel()  # so that a cancelled `stop` cannot cancel it
-        self._thread = LoopThread("ringcast http", lambda _: self._uvicorn.serve([listener]), self._on_end)
+        self._thread = LoopThread(THREAD, lambda _: self._uvicorn.serve([listener]), self._on_end)
         config.load()
+        for name in ("uvicorn.access", "uvicorn.error"):
+            logging.getLogger(name).addFilter(_is_worth_logging)
         notify_after_fork(self)
         self._thread.start()
 

@@ -27,3 +27,8 @@ class Vitals:
     loop: asyncio.AbstractEventLoop | None
     reports: Reports
     calls: NodeCalls
+
+    @property
+    def id(self) -> str:
+        """The node's id."""
+        return self.reports.host.node_id

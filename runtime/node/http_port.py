@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from ...discovery.address import is_loopback
 from ..http.extras import require_extra
-from ..http.ports import is_worker, listen, port_identity
+from ..http.ports import FEATURE, is_worker, listen, port_identity
 from ..http.settings import TokenFile, parse_address, read_token
 from ..http.vitals import Vitals
 
@@ -44,7 +45,7 @@ class HttpPort:
         require_extra("http", f"serving HTTP on {address}")
         self._token = read_token(token_file)
         self._server: Server | None = None
-        self.features = {"http": port_identity(self._host, self._port)} if self._port else {}
+        self.features = {FEATURE: port_identity(self._host, self._port)} if self._port else {}
 
     @property
     def address(self) -> str | None:
@@ -53,12 +54,15 @@ class HttpPort:
 
     def open(self, node: Node) -> None:
         """Start serving, or raise `ConfigError` if the port is in use."""
+        from ..http.access import Access
         from ..http.operations import operations_app
         from ..http.server import Server
 
         self._server = None  # a forked child has inherited its parent's
-        app = operations_app(partial(vitals_of, node))
+        access = Access(self._token, is_public=not is_loopback(self._host), node=lambda: node.id)
+        app = operations_app(partial(vitals_of, node), access, port_identity=self.features.get(FEATURE))
         self._server = Server(app, listen(self._host, self._port, is_shared=is_worker()))
+        node._log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
 
     async def close(self) -> None:
         """Stop serving."""

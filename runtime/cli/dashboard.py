@@ -1,0 +1,75 @@
+"""`ringcast dashboard`: serves the dashboard of a cluster, which it queries like the other commands."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+
+import click
+
+from ringcast.errors import ConfigError
+
+from ...discovery.address import is_loopback
+from .options import QueryOptions, checked_address, query_options, run
+from .up import HTTP_TOKEN, on_stop
+
+
+@click.command()
+@query_options
+@click.option(
+    "--http",
+    "address",
+    metavar="HOST:PORT",
+    default="127.0.0.1:0",
+    show_default=True,
+    callback=checked_address,
+    help="Address to serve the page on. Port 0 picks any free port.",
+)
+@HTTP_TOKEN
+@click.option("--open", "opens", is_flag=True, help="Open the page in the browser.")
+def dashboard(options: QueryOptions, address: str, http_token: str | None, opens: bool) -> None:
+    """Show the cluster in a browser.
+
+    Prints the page's address, and serves it until Ctrl-C. The nodes need no --http, and the browser need not reach
+    them. Needs `pip install 'ringcast[http]'`.
+    """
+    try:
+        run(_serve(options, address, http_token, opens))
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from None
+
+
+async def _serve(options: QueryOptions, address: str, token_file: str | None, opens: bool) -> None:
+    from ..http.extras import require_extra
+
+    require_extra("http", "ringcast dashboard")
+    import webbrowser
+
+    from starlette.applications import Starlette
+
+    from ..http.access import Access
+    from ..http.dashboard import dashboard_routes
+    from ..http.ports import listen
+    from ..http.server import Server
+    from ..http.settings import parse_address, read_token
+    from ..reports.observer import Observer
+
+    (host, port), token = parse_address(address), read_token(token_file)
+    if token is None and not is_loopback(host):
+        raise ConfigError(f"--http {address} is open to other machines, so it needs --http-token FILE")
+    inquiry = options.inquiry()
+    await inquiry.roster()  # fail here if there is no such cluster
+    access = Access(token, is_public=not is_loopback(host))
+    stopping = asyncio.Event()
+    on_stop(stopping.set)
+    server = Server(Starlette(routes=dashboard_routes(Observer(inquiry), access)), listen(host, port))
+    try:
+        url = f"http://{server.address}/"
+        text = f"Dashboard of cluster {options.cluster}: {url}\nIt is {access.audience}. Ctrl-C stops it."
+        click.echo(json.dumps({"cluster": options.cluster, "url": url}) if options.as_json else text)
+        if opens:  # some browsers do not return until they are closed
+            threading.Thread(target=webbrowser.open, args=[url], daemon=True).start()
+        await stopping.wait()
+    finally:
+        await server.stop()

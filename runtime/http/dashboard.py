@@ -1,0 +1,98 @@
+"""The dashboard's routes: the page, and the JSON documents that it shows."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from typing import Protocol
+
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import Route
+
+from ringcast.clock import monotonic
+
+from ..reports.reports import NoAnswerError, RefusedError
+from .access import Access
+from .page import page
+
+EVERY = 2.0
+"""Seconds between the overviews of an event stream."""
+
+_HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+
+Endpoint = Callable[[Request], Awaitable[Response]]
+
+
+class Source(Protocol):
+    """Where the documents come from: an `Observer`, or a node's `LoopBridge`."""
+
+    async def overview(self) -> Mapping[str, object]:
+        """See `Observer.overview`."""
+        ...
+
+    async def why(self, name: str) -> Mapping[str, object]:
+        """See `Observer.why`."""
+        ...
+
+
+def dashboard_routes(source: Source, access: Access, stream_seconds: float = math.inf) -> list[Route]:
+    """Return the routes. An event stream ends after `stream_seconds`, and the browser then opens another."""
+
+    async def index(request: Request) -> Response:
+        refusal = access.refusal(request)
+        if refusal is not None and refusal.status_code != 401:
+            return refusal
+        response = page(200 if refusal is None else 401)
+        response.headers.update(_HEADERS if refusal is None else {**_HEADERS, "WWW-Authenticate": "Bearer"})
+        return response
+
+    async def overview(request: Request) -> Response:
+        return Response(*await _document(source.overview()), media_type="application/json")
+
+    async def actor(request: Request) -> Response:
+        name = request.query_params.get("name", "")
+        return Response(*await _document(source.why(name)), media_type="application/json")
+
+    async def events(request: Request) -> Response:
+        unbuffered = {"X-Accel-Buffering": "no"}  # for nginx
+        return StreamingResponse(_events(source, stream_seconds), headers=unbuffered, media_type="text/event-stream")
+
+    return [
+        Route("/", index),
+        Route("/session", _guarded(access.sign_in, access), methods=["POST"]),
+        Route("/api/overview", _guarded(overview, access)),
+        Route("/api/actor", _guarded(actor, access)),
+        Route("/api/events", _guarded(events, access)),
+    ]
+
+
+def _guarded(endpoint: Endpoint, access: Access) -> Endpoint:
+    async def guarded(request: Request) -> Response:
+        response = access.refusal(request)
+        if response is None:
+            access.admit(request)
+            response = await endpoint(request)
+        response.headers.update(_HEADERS)
+        return response
+
+    return guarded
+
+
+async def _document(answer: Awaitable[Mapping[str, object]]) -> tuple[str, int]:
+    """Return the answer or its error as JSON, with the HTTP status."""
+    try:
+        return json.dumps(await answer, separators=(",", ":"), default=str), 200
+    except (ValueError, NoAnswerError) as error:
+        status = 400 if isinstance(error, ValueError) else 404 if isinstance(error, RefusedError) else 503
+        return json.dumps({"error": str(error)}), status
+
+
+async def _events(source: Source, seconds: float) -> AsyncIterator[str]:
+    end = monotonic() + seconds
+    while (began := monotonic()) < end:
+        text, status = await _document(source.overview())
+        yield f"data: {text}\n\n" if status == 200 else f"event: unavailable\ndata: {text}\n\n"
+        await asyncio.sleep(began + EVERY - monotonic())

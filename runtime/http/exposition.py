@@ -1,0 +1,91 @@
+"""The catalogue of metrics, and a prometheus-client collector for the series of several nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import accumulate
+
+from prometheus_client import CollectorRegistry, Metric, ProcessCollector
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from ..reports.shapes import BUCKETS
+from .series import Series
+
+METRICS = {
+    "node_info": "Always 1. The labels give the node's version and cluster.",
+    "ready": "1 if the node can serve calls and is not leaving.",
+    "members": "Members in the node's view, by state.",
+    "view_number": "The number of the node's view. Members that agree have the same.",
+    "lease_remaining_seconds": "Time until the node stops serving unless a majority renews its lease.",
+    "fences_total": "Times that the node lost its lease.",
+    "event_loop_stall_seconds_max": "The longest stall of the actors' event loop in the last minute.",
+    "handler_duration_seconds": "Duration of handlers, including their waits. Sampled.",
+    "call_duration_seconds": "Duration of asks at the caller, including queue and network. Sampled.",
+    "turn_running_seconds_max": "The age of the oldest running turn.",
+    "mailbox_messages": "Messages that wait in all mailboxes.",
+    "mailbox_messages_max": "Messages that wait in the longest mailbox.",
+    "calls_pending": "Asks from this node that have no reply yet.",
+    "peers_held": "Nodes that this node has asked to pause sending.",
+    "in_flight_bytes": "Size of the messages from other nodes that are not handled yet.",
+    "actors": "Active actors.",
+    "turns_total": "Messages handled.",
+    "handler_loop_seconds_total": "Time that handlers spent on the event loop, without their waits. Sampled.",
+    "actor_failures_total": "Failures of actors.",
+    "actor_restarts_total": "Restarts of actors, by reason.",
+    "actors_without_node": "Spawned actors that no member can run.",
+    "call_errors_total": "Calls from this node that failed in the runtime, by error class.",
+    "dead_letters_total": "Told messages that were dropped.",
+    "store_save_duration_seconds": "Duration of saves of durable state. Sampled.",
+    "store_errors_total": "Store operations that failed.",
+    "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
+    "scrape_missing": "Workers on this port that gave no fresh report for this scrape.",
+}
+"""The help text of each metric, by its name without the prefix. The name's ending determines the type."""
+
+_BOUNDS = [*map(str, BUCKETS), "+Inf"]
+_PROCESS = ProcessCollector(registry=None)
+_HELP = {f"ringcast_{name}": text for name, text in METRICS.items()}
+_HELP |= {sample.name: metric.documentation for metric in _PROCESS.collect() for sample in metric.samples}
+
+
+def process_series() -> list[Series]:
+    """Return the memory, CPU time and open files of this process. Empty except on Linux."""
+    samples = [sample for metric in _PROCESS.collect() for sample in metric.samples]
+    return [{"name": sample.name, "labels": {}, "values": [float(sample.value)]} for sample in samples]
+
+
+def render(nodes: Mapping[str, list[Series]], accept: str) -> tuple[bytes, str]:
+    """Return the series of each node in the format that the ``Accept`` header asks for, and its content type."""
+    registry = CollectorRegistry()
+    registry.register(_Scraped(nodes))
+    encode, content_type = choose_encoder(accept)
+    return encode(registry), content_type
+
+
+class _Scraped(Collector):
+    def __init__(self, nodes: Mapping[str, list[Series]]) -> None:
+        self._nodes = nodes
+
+    def collect(self) -> Iterable[Metric]:
+        metrics = {name: Metric(name.removesuffix("_total"), text, _type(name)) for name, text in _HELP.items()}
+        for node, found in self._nodes.items():
+            for one in found:
+                if one["name"] in metrics:  # a worker of a later version may know more
+                    _add(metrics[one["name"]], one["name"], {**one["labels"], "node": node}, one["values"])
+        return metrics.values()
+
+
+def _type(name: str) -> str:
+    return "counter" if name.endswith("_total") else "histogram" if name.endswith("_duration_seconds") else "gauge"
+
+
+def _add(metric: Metric, name: str, labels: dict[str, str], values: list[float]) -> None:
+    if metric.type != "histogram" and len(values) == 1:
+        metric.add_sample(name, labels, values[0])
+    elif metric.type == "histogram" and len(values) == len(_BOUNDS) + 1:
+        counts = [round(count, 0) for count in accumulate(values[:-1])]
+        for bound, count in zip(_BOUNDS, counts, strict=True):
+            metric.add_sample(f"{name}_bucket", {**labels, "le": bound}, count)
+        metric.add_sample(f"{name}_count", labels, counts[-1])
+        metric.add_sample(f"{name}_sum", labels, values[-1])

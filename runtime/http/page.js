@@ -1,0 +1,397 @@
+"use strict";
+
+const ROWS = 10; // shown of each table until the reader asks for all
+const HISTORY = 150; // overviews in the charts: five minutes
+const RETRY_MS = 2000, SILENCE_MS = 8000, TYPING_MS = 300;
+
+const $ = id => document.getElementById(id);
+const points = [], sortings = {}, expanded = new Set();
+let overview, stream, timer, typing, lookup, paused = false;
+
+// ---- Elements. Strings always become text nodes, because an actor's key is anybody's text.
+
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) if (value != null) element.setAttribute(name, value);
+  element.append(...children.flat(2).filter(Boolean));
+  return element;
+}
+const el = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
+const svg = (tag, attributes, ...children) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+/** Updates the children in place, so that focus and selected text survive. */
+function patch(parent, ...children) {
+  const wanted = children.flat().filter(Boolean);
+  wanted.forEach((next, index) => {
+    const old = parent.childNodes[index];
+    if (!old) return parent.append(next);
+    if (old.isEqualNode(next)) return;
+    if (old.nodeName !== next.nodeName || !old.attributes) return old.replaceWith(next);
+    for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
+    for (const { name, value } of next.attributes) old.setAttribute(name, value);
+    patch(old, ...next.childNodes);
+  });
+  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
+}
+
+// ---- Values
+
+const count = n => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
+const clock = at => new Date(at * 1000).toLocaleTimeString("en-GB");
+const code = text => el("code", {}, text);
+const soft = text => el("p", { class: "soft" }, text);
+const flagged = (text, isBad) => el("span", { class: isBad ? "warn" : null }, text);
+const trouble = n => flagged(count(n), n > 0);
+const millis = ms => duration(ms / 1000);
+const hashOf = actor => "#" + new URLSearchParams({ actor });
+const link = (actor, text) => el("a", { href: hashOf(actor), "data-actor": actor }, text ?? code(actor));
+
+function duration(seconds) {
+  const units = [[172800, 86400, "d"], [5400, 3600, "h"], [90, 60, "min"], [1, 1, "s"], [1e-3, 1e-3, "ms"], [1e-9, 1e-6, "µs"]];
+  const [, size, unit] = units.find(([least]) => seconds >= least) ?? [0, 1, "s"];
+  return `${count(seconds / size)} ${unit}`;
+}
+
+function state(text) {
+  const tone = /^(ready|active|keyed)$/.test(text) ? "good" : /silent|not ready|failing/.test(text) ? "bad" : "warn";
+  return el("span", { class: `pill ${tone}` }, text);
+}
+
+function bar(fraction, isHigh) {
+  const text = fraction > 0 && fraction < 0.005 ? "<1%" : `${Math.round(fraction * 100)}%`;
+  const filled = svg("rect", { width: `${fraction * 100}%`, height: "100%" });
+  return el("span", { class: isHigh ? "bar warn" : "bar" }, svg("svg", { "aria-hidden": true }, filled), text);
+}
+
+function branch(row) {
+  let name = row.actor ? link(row.actor) : code(`${count(row.count)} × ${row.class_name}`);
+  for (let depth = Math.min(row.depth, 8); depth > 0; depth--) name = el("span", { class: "branch" }, name);
+  return name;
+}
+
+// ---- Tables. A table without an `empty` text is hidden while it has no rows.
+
+const text = (label, key, show = String) => ({ label, key, show });
+const short = (label, key, show) => ({ label, key, show, kind: "short" });
+const number = (label, key, show = count) => ({ label, key, show, kind: "number" });
+const reported = show => (value, node) => node.reason ? "–" : show(value);
+const actorColumn = text("actor", "actor", name => link(name));
+
+const TABLES = {
+  nodes: {
+    empty: "No node has reported yet.",
+    columns: [
+      text("node", "address", (address, node) =>
+        [code(node.id), " ", el("code", { class: "soft" }, address), node.reason && soft(node.reason)]),
+      short("state", "state", state),
+      number("up for", "up_s", duration),
+      short("share of keys", "share", reported(bar)),
+      number("actors", "actors", reported(count)),
+      number("messages/s", "rate", reported(count)),
+      short("loop busy", "busy", reported(busy => bar(busy, busy > 0.8))),
+      number("longest stall", "lag_ms", reported(ms => flagged(millis(ms), ms >= 1000))),
+      text("labels", "tags", tags => tags.map(tag => el("span", { class: "pill" }, tag))),
+    ],
+  },
+  classes: {
+    empty: "No actor is active. An actor starts with its first message.",
+    columns: [
+      text("class", "name", code),
+      short("loop time", "loop_share", share => bar(share)),
+      number("actors", "actors"),
+      number("messages/s", "rate"),
+      number("a handler takes", "handler_ms", millis),
+      number("messages wait", "waiting", n => flagged(count(n), n >= 50)),
+      number("failures", "failures", trouble),
+    ],
+  },
+  queues: {
+    empty: "No message waits.",
+    columns: [
+      actorColumn,
+      number("messages wait", "waiting", (n, queue) => [queue.grows && flagged("growing ↑ ", true), count(n)]),
+      number("a new one waits", "wait_s", wait => wait === Infinity ? "until it is back" : duration(wait)),
+    ],
+  },
+  tree: {
+    empty: "No actor has been spawned.",
+    keepsOrder: true,
+    columns: [text("actor", "depth", (_, row) => branch(row)), short("state", "state", state), number("restarts", "restarts", trouble)],
+  },
+  tasks: { columns: [text("function", "name", code), number("running", "running"), number("waiting", "waiting")] },
+  work_queues: {
+    columns: [text("queue", "name", code), number("waiting", "waiting"), number("in progress", "taken"), number("failed", "failed", trouble)],
+  },
+  topics: {
+    columns: [
+      text("topic", "name", code),
+      number("subscribers", "subscribers"),
+      number("published", "published"),
+      number("unread", "buffered"),
+      number("missed", "missed", trouble),
+    ],
+  },
+  locks: { columns: [text("lock", "name", code), number("held", "held"), number("waiting", "waiting")] },
+  warnings: {
+    empty: "None.",
+    columns: [
+      text("what", "event", (event, row) =>
+        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), soft(row.why)]),
+      actorColumn,
+      text("node", "node", code),
+      number("times", "times"),
+      number("last at", "at", clock),
+    ],
+  },
+  dead_letters: {
+    empty: "None.",
+    columns: [actorColumn, text("message", "method", code), text("why", "reason"), number("times", "times"), number("last at", "at", clock)],
+  },
+};
+
+function sorted(rows, sorting) {
+  if (!sorting) return rows;
+  const sign = sorting.order === "ascending" ? 1 : -1, value = row => row[sorting.key] ?? "";
+  return [...rows].sort((a, b) => sign * ((value(a) > value(b)) - (value(a) < value(b))));
+}
+
+function showTable(id) {
+  const { columns, empty, keepsOrder } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id], sorting);
+  $(id).parentElement.hidden = !rows.length && !empty;
+  if (!rows.length) return patch($(id), soft(empty));
+  const head = columns.map(({ label, key, kind }) =>
+    el("th", { class: kind, scope: "col", "aria-sort": sorting?.key === key ? sorting.order : null },
+      keepsOrder ? label : el("button", { "data-table": id, "data-sort": key }, label)));
+  const body = (expanded.has(id) ? rows : rows.slice(0, ROWS)).map(row =>
+    el("tr", {}, columns.map(({ label, key, kind, show }) =>
+      el("td", { class: kind, "data-label": label }, row[key] == null ? kind && "–" : show(row[key], row)))));
+  patch($(id),
+    el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)),
+    rows.length > ROWS && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
+    overview.omitted[id] && soft(`${count(overview.omitted[id])} more are not listed.`));
+}
+
+function changeTable(id, key) {
+  if (key) {
+    const isDescending = sortings[id]?.key === key && sortings[id].order === "descending";
+    sortings[id] = { key, order: isDescending ? "ascending" : "descending" };
+  } else if (!expanded.delete(id)) {
+    expanded.add(id);
+  }
+  showTable(id);
+}
+
+// ---- The overview
+
+function tile(label, key) {
+  const values = points.map(point => point[key]).filter(value => value != null), peak = Math.max(0, ...values);
+  const line = values.map((value, index) => `${100 * index / (values.length - 1)},${30 - 30 * value / (peak || 1)}`).join(" ");
+  const chart = svg("svg", { viewBox: "0 0 100 30", preserveAspectRatio: "none", role: "img" },
+    svg("title", {}, `Recent peak: ${count(peak)}`),
+    values.length > 1 && [svg("polygon", { points: `0,30 ${line} 100,30` }), svg("polyline", { points: line })]);
+  return el("div", { class: "card" }, el("strong", {}, values.length ? count(values.at(-1)) : "–"), soft(label), chart);
+}
+
+function showAttention() {
+  const { attention, omitted, blocked } = overview;
+  $("attention").hidden = !attention.length;
+  patch($("todo"),
+    attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
+      el("strong", {}, one.what),
+      soft([one.detail, " ", one.actor && link(one.actor, "Show")]),
+      blocked && el("pre", {}, blocked.stack))),
+    omitted.attention && el("li", { class: "soft" }, `And ${count(omitted.attention)} more.`));
+}
+
+function showHealth(sentence, tone) {
+  patch($("health"), new Text(sentence));
+  $("health").className = `pill ${tone}`;
+  document.title = `${$("name").textContent}: ${sentence}`;
+}
+
+function notify(sentence, mode = "") {
+  patch($("notice"), new Text(sentence));
+  $("notice").hidden = !sentence;
+  document.body.className = mode;
+}
+
+/** Adds the overview to the charts, and derives the columns that compare nodes or moments. */
+function remember(next) {
+  if (!next.blocked && next.at !== overview?.at) {
+    const rate = next.totals.rate || (points.length ? 0 : null); // a rate needs two reports
+    const queues = new Map(next.queues.map(queue => [queue.actor, queue.waiting]));
+    if (points.push({ ...next.totals, rate, dead: next.dead_total, queues }) > HISTORY) points.shift();
+  }
+  for (const queue of next.queues) {
+    const [first, second, third] = points.slice(-3).map(point => point.queues.get(queue.actor));
+    queue.grows = first < second && second < third;
+    if (/failing|restarting/.test(queue.state)) queue.wait_s = Infinity;
+  }
+  const versions = new Set(next.nodes.map(node => node.version).filter(Boolean));
+  for (const node of next.nodes) {
+    node.tags = Object.entries(node.labels).map(pair => pair.join("="));
+    if (versions.size > 1 && node.version) node.tags.push(`ringcast ${node.version}`);
+  }
+  overview = next;
+}
+
+const age = () => overview?.nodes.length ? `The numbers below are from ${clock(overview.at)}.` : "";
+
+function show(next) {
+  remember(next);
+  askForToken(false);
+  $("name").textContent = next.cluster || "ringcast";
+  $("live").textContent = `updated ${clock(next.at)}`;
+  showHealth(next.summary, next.attention.some(one => one.grave) ? "bad" : next.attention.length ? "warn" : "good");
+  next.blocked ? notify(age(), "blocked") : notify("");
+  showAttention();
+  patch($("tiles"), tile("messages a second", "rate"), tile("messages wait", "waiting"),
+    tile("active actors", "actors"), tile("dead letters", "dead"));
+  Object.keys(TABLES).forEach(showTable);
+  if (document.activeElement !== $("search")) {
+    const names = [...next.classes.map(one => `${one.name} `), ...next.actors.map(([name, key]) => name + key)];
+    patch($("names"), names.map(value => el("option", { value })));
+  }
+  if (!lookup) find();
+}
+
+function showLost(reason) {
+  showHealth("no answer", "bad");
+  notify(`${reason} ${age()} Trying again…`, "stale");
+}
+
+// ---- Finding an actor
+
+/** Splits a sentence around the given actors' names, and makes those links. */
+function linked(sentence, actors) {
+  const actor = actors.find(name => name && sentence.includes(name));
+  if (!actor) return [sentence];
+  return sentence.split(actor).flatMap((part, index) => [index && link(actor), ...linked(part, actors)]);
+}
+
+function explanation(why) {
+  const awaited = [why, ...why.chain].flatMap(one => one.waits_for.map(call => call.actor));
+  const actors = [...awaited, ...Object.keys(why.callers), why.supervisor].filter(name => /[\])]$/.test(name));
+  const lines = why.lines.map(([label, sentence]) => [el("dt", {}, label), el("dd", {}, linked(sentence, actors))]);
+  return [el("p", { role: "status" }, el("strong", {}, why.headline)), el("dl", {}, lines)];
+}
+
+async function find() {
+  lookup?.abort();
+  lookup = null;
+  const name = $("search").value.trim();
+  if (!name) return patch($("found"));
+  const { signal } = lookup = new AbortController();
+  const why = await fetch(`api/actor?${new URLSearchParams({ name })}`, { signal })
+    .then(response => response.json())
+    .catch(() => ({ error: "The server does not answer." }));
+  if (signal.aborted) return;
+  lookup = null;
+  patch($("found"), why.error ? el("p", { role: "status", class: "soft" }, why.error) : explanation(why));
+}
+
+function search() {
+  history.replaceState(null, "", $("search").value ? hashOf($("search").value) : location.pathname);
+  find();
+}
+
+function followHash() {
+  $("search").value = new URLSearchParams(location.hash.slice(1)).get("actor") ?? "";
+  if (overview) find();
+}
+
+// ---- The connection
+
+function askForToken(isAsked) {
+  $("login").hidden = !isAsked;
+  document.querySelector("main").hidden = isAsked;
+  if (!isAsked) return;
+  showHealth("not signed in", "warn");
+  notify("");
+  $("token").focus();
+}
+
+function later(action, ms) {
+  clearTimeout(timer);
+  timer = setTimeout(action, ms);
+}
+
+function connect() {
+  stream?.close();
+  clearTimeout(timer);
+  if (paused || document.hidden) return;
+  stream = new EventSource("api/events");
+  const listen = (type, action) => stream.addEventListener(type, event => {
+    later(diagnose, SILENCE_MS);
+    action(JSON.parse(event.data));
+  });
+  listen("message", show);
+  listen("unavailable", showUnavailable);
+  stream.onerror = diagnose;
+  later(diagnose, SILENCE_MS);
+}
+
+const showUnavailable = ({ error }) => showLost(`The cluster does not answer: ${error}.`);
+
+/** Finds out why the stream has ended, which `EventSource` does not tell, and reconnects. */
+async function diagnose() {
+  stream.close();
+  clearTimeout(timer);
+  try {
+    const response = await fetch("api/overview", { signal: AbortSignal.timeout(RETRY_MS) });
+    if (response.status === 401) return askForToken(true);
+    (response.ok ? show : showUnavailable)(await response.json());
+  } catch {
+    showLost("The connection is lost: the server of this page does not answer.");
+  }
+  later(connect, RETRY_MS);
+}
+
+async function signIn() {
+  const headers = { Authorization: `Bearer ${$("token").value.trim()}` };
+  const response = await fetch("session", { method: "POST", headers }).catch(() => null);
+  $("token").value = "";
+  $("refused").textContent = response?.ok ? "" : response ? "The token is wrong." : "The token could not be sent.";
+  if (response?.ok) connect();
+}
+
+// ---- Controls
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+
+function setTheme(chosen) {
+  try {
+    if (chosen) localStorage.setItem("ringcast-theme", chosen);
+    chosen = localStorage.getItem("ringcast-theme");
+  } catch { /* the browser forbids storage */ }
+  document.documentElement.dataset.theme = chosen ?? (prefersDark.matches ? "dark" : "light");
+}
+
+prefersDark.onchange = () => setTheme();
+$("theme").onclick = () => setTheme(document.documentElement.dataset.theme === "dark" ? "light" : "dark");
+$("pause").onclick = () => {
+  paused = !paused;
+  $("pause").textContent = paused ? "Resume" : "Pause";
+  connect();
+};
+$("login").onsubmit = event => { event.preventDefault(); signIn(); };
+$("find").onsubmit = event => { event.preventDefault(); search(); };
+$("search").oninput = () => { clearTimeout(typing); typing = setTimeout(search, TYPING_MS); };
+document.onclick = event => {
+  const { actor, table, sort } = event.target.closest("a, button")?.dataset ?? {};
+  if (table) changeTable(table, sort);
+  if (actor) {
+    $("finder").scrollIntoView();
+    $("search").focus();
+  }
+};
+document.onkeydown = event => {
+  if (event.key !== "/" || event.target.matches("input")) return;
+  event.preventDefault();
+  $("search").focus();
+};
+document.onvisibilitychange = connect;
+window.onhashchange = followHash;
+setTheme();
+followHash();
+connect();

@@ -1,0 +1,130 @@
+"""Turns a node's reports into a bounded number of time series whose counters never fall. Pure."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from typing import TypedDict
+
+from ..reports.shapes import ClassReport, Histogram, Report
+
+CLASSES_MAX, METHODS_MAX = 50, 200
+OTHER, BY_VALUE = "other", "by value"
+
+CALL_ERRORS = ("CallTimeout", "Unreachable", "MailboxFull")
+"""These series start at zero, because ``increase()`` misses the event with which a series first appears."""
+
+Key = tuple[str, ...]
+"""A metric's name, then the class and, for handlers, the method."""
+
+
+class Series(TypedDict):
+    """One value or, for a histogram, the count of each bucket and then the sum."""
+
+    name: str
+    labels: dict[str, str]
+    values: list[float]
+
+
+def series(name: str, *values: float, **labels: str) -> Series:
+    """Return a series of the metric ``ringcast_<name>``."""
+    return {"name": f"ringcast_{name}", "labels": labels, "values": [float(value) for value in values]}
+
+
+def node_series(report: Report) -> Iterator[Series]:
+    """Yield the series that have no class."""
+    yield series("view_number", report["view"]["number"])
+    yield series("lease_remaining_seconds", report["lease_seconds"])
+    yield series("fences_total", report["fences"])
+    yield series("calls_pending", report["calls_pending"])
+    yield series("peers_held", report["peers_held"])
+    yield series("in_flight_bytes", report["in_flight_bytes"])
+    yield series("actors_without_node", report["actors_without_node"])
+    yield series("dead_letters_total", report["dead_total"])
+    yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
+    yield series("store_errors_total", report["store"]["errors"])
+    yield series("store_conflicts_total", report["store"]["conflicts"])
+    for state, count in report["members"].items():
+        yield series("members", count, state=state)
+    for reason, count in report["restarts"].items():
+        yield series("actor_restarts_total", count, reason=reason)
+    for error, count in {**dict.fromkeys(CALL_ERRORS, 0), **report["call_errors"]}.items():
+        yield series("call_errors_total", count, error=error)
+
+
+class ClassSeries:
+    """The series by class and method of one node.
+
+    The busiest classes change over time, so a plain sum over the rest could fall. Instead, each counter's increase
+    since the last report is added to the label that its class has now.
+    """
+
+    def __init__(self) -> None:
+        """Start from zero."""
+        self._reported: dict[Key, list[float]] = {}
+        self._totals: dict[Key, list[float]] = {}
+
+    def update(self, classes: list[ClassReport]) -> list[Series]:
+        """Return the series after the node's next report."""
+        labels = _class_labels(classes)
+        methods = _busiest_methods(classes, labels)
+        current: dict[Key, list[float]] = {}
+        for one in classes:
+            name, label = one["name"], labels[one["name"]]
+            for metric, values in _counters(one):
+                current[metric, label] = self._add((metric, name), (metric, label), values)
+            for method, histogram in one["handlers"].items():
+                key = "handler_duration_seconds", label, method if (label, method) in methods else OTHER
+                current[key] = self._add((key[0], name, method), key, _flat(histogram))
+            for metric, value in _gauges(one):
+                [before] = current.get((metric, label), [0.0])
+                current[metric, label] = [max(before, value) if metric.endswith("_max") else before + value]
+        return [
+            series(metric, *values, **dict(zip(("actor_class", "method"), rest, strict=False)))
+            for (metric, *rest), values in current.items()
+        ]
+
+    def _add(self, source: Key, target: Key, values: list[float]) -> list[float]:
+        zeros = [0.0] * len(values)
+        parts = zip(self._totals.get(target, zeros), values, self._reported.get(source, zeros), strict=True)
+        self._totals[target] = [total + max(now - before, 0) for total, now, before in parts]
+        self._reported[source] = values
+        return self._totals[target]
+
+
+def _class_labels(classes: list[ClassReport]) -> dict[str, str]:
+    def messages(one: ClassReport) -> float:
+        return one["turns"] + one["waiting"] + (sum(one["calls"]["counts"]) if one["calls"] else 0)
+
+    busiest = heapq.nlargest(CLASSES_MAX, (one for one in classes if not one["by_value"]), key=messages)
+    rest = {one["name"]: BY_VALUE if one["by_value"] else OTHER for one in classes}
+    return rest | {one["name"]: one["name"] for one in busiest}
+
+
+def _busiest_methods(classes: list[ClassReport], labels: dict[str, str]) -> set[tuple[str, str]]:
+    turns = {
+        (labels[one["name"]], method): sum(histogram["counts"])
+        for one in classes
+        for method, histogram in one["handlers"].items()
+    }
+    room = METHODS_MAX if len(turns) <= METHODS_MAX else METHODS_MAX - len(set(labels.values()))  # one `other` each
+    return set(heapq.nlargest(room, turns, key=turns.__getitem__))
+
+
+def _counters(one: ClassReport) -> Iterator[tuple[str, list[float]]]:
+    yield "turns_total", [one["turns"]]
+    yield "handler_loop_seconds_total", [one["loop_seconds"]]
+    yield "actor_failures_total", [one["failures"]]
+    if one["calls"] is not None:
+        yield "call_duration_seconds", _flat(one["calls"])
+
+
+def _gauges(one: ClassReport) -> Iterator[tuple[str, float]]:
+    yield "actors", one["actors"]
+    yield "mailbox_messages", one["waiting"]
+    yield "mailbox_messages_max", one["waiting_max"]
+    yield "turn_running_seconds_max", one["running_seconds_max"]
+
+
+def _flat(histogram: Histogram) -> list[float]:
+    return [*histogram["counts"], histogram["seconds"]]
