@@ -17,9 +17,13 @@ from .wording import clipped, counted
 
 Logged = TypeVar("Logged", WarningRow, DeadLetterRow)
 
-LIMITS = {"nodes": 100, "classes": 100, "queues": QUEUES_MAX, "actors": 200, "tree": 200}
-LIMITS |= {"warnings": 50, "dead_letters": 20, "attention": attention.SHOWN}
-LIMITS |= dict.fromkeys(("tasks", "work_queues", "topics", "locks"), QUEUES_MAX)
+LIMITS = {
+    **dict.fromkeys(("nodes", "classes"), 100),
+    **dict.fromkeys(("actors", "tree"), 200),
+    **dict.fromkeys(("queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
+    "dead_letters": 20,
+    "attention": attention.SHOWN,
+}
 """The most entries in each list of an overview."""
 BYTES_MAX = 240_000
 """The most bytes in those lists together, as JSON."""

@@ -70,7 +70,7 @@ class HandlerOverrides:
                 replacement, wraps = self._replaced[message]
                 wraps.pop(host, None)
                 if not wraps and message.function is replacement:
-                    object.__setattr__(message, "function", replacement.__wrapped__)
+                    object.__setattr__(message, "function", vars(replacement)["__wrapped__"])
                     del self._replaced[message]
 
     def forked(self) -> None:
@@ -95,7 +95,7 @@ def _replacement(function: Any, wraps: dict[Host, Wrap]) -> Callable[..., Any]:
             wrap = wraps.get(cell.host)
         except AttributeError:  # the actor runs without a node, or has replaced its `context`
             return running
-        return running if wrap is None else wrap(cell, running)
+        return wrap(cell, running) if wrap is not None and hasattr(running, "send") else running  # not a future
 
     return handler
 

@@ -179,7 +179,7 @@ async def test_a_cluster_that_has_gone(office: Node) -> None:
 
 
 @contextlib.contextmanager
-def process(*words: str, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
+def process(*words: str, **options: Any) -> Iterator[subprocess.Popen[Any]]:
     with subprocess.Popen([sys.executable, "-m", "ringcast", *words], env=os.environ | TERMINAL, **options) as child:
         try:
             yield child

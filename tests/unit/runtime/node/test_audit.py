@@ -30,7 +30,7 @@ def events(log: Path, name: str) -> list[dict[str, Any]]:
     return [entry for entry in map(json.loads, log.read_text().splitlines()) if entry["event"] == name]
 
 
-async def ringcast(*words: object) -> int:
+async def ringcast(*words: object) -> object:
     return (await invoke(*words)).exit_code
 
 

@@ -122,3 +122,21 @@ async def test_the_overview_of_a_large_cluster_with_long_keys_is_bounded() -> No
     large = build_overview(answers, found["at"])
     assert len(json.dumps(large)) <= 256_000
     assert (large["omitted"]["nodes"], large["totals"]["waiting"], rules(large)) == (20, 7200, ["disagree"])
+
+
+@simulated
+async def test_queues_locks_and_topics_are_summed_over_the_nodes() -> None:
+    async def use(node: Node) -> None:
+        await node.queue("jobs", int).put(1)
+        await node.topic("prices", int).publish(1)
+        async with node.lock("door"):
+            await asyncio.sleep(2)
+
+    async with cluster(2, hosts=HOSTS) as c:
+        using_them = asyncio.gather(*(node.run(use) for node in c.nodes))
+        await asyncio.sleep(1)
+        found = await overview(c.node(0))
+        await using_them
+    assert found["work_queues"] == [{"name": "jobs", "waiting": 2, "taken": 0, "failed": 0}]
+    assert found["locks"] == [{"name": "door", "waiting": 1, "held": 1}]
+    assert [(row["name"], row["published"]) for row in found["topics"]] == [("prices", 2)]
