@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 from ...actors.actor import ActorType, imported_types
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
-from .timed import HANDLERS, LoopClock, Override, TimedTurn
+from .timed import HANDLERS, ClassOverride, LoopClock, Override, TimedTurn
 from .wording import clipped
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class Meter:
         self.calls, self.saves = Estimate(), Estimate()
         self._host = host
         self._clock = LoopClock(host.router)
-        self._asks = self.calls.probes["ask"] = _probe(Override(host.router, "ask", self._ask))
+        self._asks = self.calls.probes["ask"] = _probe(ClassOverride(host.router, "ask", self._ask))
         self._writes = self.saves.probes[SAVE] = _probe(
             Override(store, "write", self._write), Override(store, "begin", self._begin_write)
         )
@@ -207,7 +207,7 @@ class Meter:
         begin(write, done)
 
 
-def _probe(*overrides: Override) -> Probe:
+def _probe(*overrides: Override | ClassOverride) -> Probe:
     def switch(_: Probe, on: bool) -> None:
         for override in overrides:
             override.switch(on)

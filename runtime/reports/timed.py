@@ -46,6 +46,30 @@ class Override:
             self._original = None
 
 
+class ClassOverride:
+    """Like `Override`, but swaps the object's class, so an object can have only one.
+
+    It is for the hottest method: once an instance attribute has shadowed a method, CPython never specialises calls of
+    that method again.
+    """
+
+    def __init__(self, target: object, name: str, through: Callable[..., Any]) -> None:
+        """Start switched off."""
+        self._target, self._name, self._through = target, name, through
+        self._subclass: type | None = None
+
+    def switch(self, on: bool) -> None:
+        """Install or remove the override."""
+        target, cls = self._target, type(self._target)
+        if on and cls is not self._subclass:
+            if self._subclass is None or self._subclass.__base__ is not cls:
+                method = staticmethod(functools.partial(self._through, getattr(target, self._name)))
+                self._subclass = type(cls.__name__, (cls,), {self._name: method, "__slots__": ()})
+            target.__class__ = self._subclass
+        elif not on and cls is self._subclass:
+            target.__class__ = cls.__bases__[0]
+
+
 class HandlerOverrides:
     """The replaced handlers. All nodes of a process share each `Message`, possibly across threads."""
 

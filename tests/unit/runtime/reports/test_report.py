@@ -17,6 +17,7 @@ from ringcast.runtime.reports import meter, shared_result, timed, walk
 from ringcast.runtime.reports.shapes import Report
 from ringcast.runtime.reports.validation import validator
 from ringcast.runtime.routing.node_calls import NodeCalls
+from ringcast.runtime.routing.router import Router
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import Place, raised
 from tests.unit.runtime.reports.office import HOSTS, Clerk, Ledger, Printer, of_class, report
@@ -69,7 +70,8 @@ async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself()
         assert message.function is not Clerk.work
         await asyncio.sleep(meter.LINGER + 2)
         assert message.function is Clerk.work
-        assert not {"ask", "_begin_nested"} & vars(node.node._router).keys()
+        assert type(node.node._router) is Router
+        assert "_begin_nested" not in vars(node.node._router)
 
 
 @pytest.mark.usefixtures("uncached")
