@@ -3,8 +3,8 @@
 The state is encoded before and after each *step* of a handler, the code between two suspensions. A change is therefore
 blamed on the handler that made it, whatever runs alongside.
 
-That would make every read of a large state slow. There, only each handler's first call is checked, and the state is
-compared with the last save before the next transaction. Once a change was found, all calls are checked.
+That would make every read of a large state slow. There, only each handler's first steps are checked, and the state
+is compared with the last save before the next transaction. Once a change was found, all calls are checked.
 """
 
 from __future__ import annotations
@@ -20,35 +20,41 @@ from ..activation.envelope import Envelope
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
 
-LARGE_STATE = 16 * 1024
+LARGE_STATE = 2 * 1024
 """The encoded size in bytes above which not every call is checked."""
 
-FIRST_STEPS = 4
-"""The steps of a handler's first call that are checked in a large state."""
+FIRST_STEPS, CHECKED_BYTES = 2, 256 * 1024
+"""In a large state, a handler is checked for `FIRST_STEPS` steps, and one more per time the state fits these bytes."""
 
 
 class ReadGuard:
     """Watches the `read_only` turns of one activation."""
 
-    __slots__ = ("_called", "cell", "has_found_change")
+    __slots__ = ("_steps", "cell", "has_found_change")
 
     def __init__(self, cell: DurableCell) -> None:
         """Start with no handler called."""
         self.cell = cell
         self.has_found_change = False
-        self._called: set[str] = set()
+        self._steps: dict[str, int] = {}
+        """The number of steps that each handler has taken."""
 
     async def run(self, handle: Callable[[Envelope], Coroutine[Any, Any, Any]], envelope: Envelope) -> Any:
         """Return the result of `handle`, or raise `RuntimeError` if it changed the state."""
         message = envelope[0]
-        turn = _WatchedTurn(self, message.name, 0 if message.name in self._called else FIRST_STEPS)
-        self._called.add(message.name)
+        turn = _WatchedTurn(self, message.name)
         if message.streams:
             envelope = (replace(message, function=partial(turn.stream, message.function)), *envelope[1:])
         turn.running = handle(envelope)
         value = await turn
         turn.raise_if_changed()
         return value
+
+    def count_step(self, method: str) -> bool:
+        """Count a handler's step, and return whether it is to be checked."""
+        steps = self._steps[method] = self._steps.get(method, 0) + 1
+        size = len(self.cell.last_saved)
+        return size <= LARGE_STATE or self.has_found_change or steps <= FIRST_STEPS + CHECKED_BYTES // size
 
     def before_transaction(self) -> None:
         """Undo what unchecked steps have changed."""
@@ -57,19 +63,19 @@ class ReadGuard:
         if cell.snapshot() != cell.last_saved:
             self.has_found_change = True
             what = "a read_only handler or a background task changed the state; the change is undone"
-            cell.host.log.error(what, actor=cell.name, handlers=sorted(self._called))
+            cell.host.log.error(what, actor=cell.name, handlers=sorted(self._steps))
             cell.restore(cell.last_saved)
 
 
 class _WatchedTurn:
     """An awaitable that runs a coroutine, and compares the state around each of its steps."""
 
-    __slots__ = ("_before", "_guard", "_has_changed", "_method", "_steps_left", "running")
+    __slots__ = ("_before", "_guard", "_has_changed", "_method", "running")
 
     running: Coroutine[Any, Any, Any]
 
-    def __init__(self, guard: ReadGuard, method: str, steps: int) -> None:
-        self._guard, self._method, self._steps_left = guard, method, steps
+    def __init__(self, guard: ReadGuard, method: str) -> None:
+        self._guard, self._method = guard, method
         self._before: bytes | None = None
         self._has_changed = False
 
@@ -111,8 +117,7 @@ class _WatchedTurn:
 
     def _begin_step(self) -> None:
         cell = self._guard.cell
-        self._steps_left -= 1
-        if len(cell.last_saved) <= LARGE_STATE or self._steps_left >= 0 or self._guard.has_found_change:
+        if self._guard.count_step(self._method):
             self._before = cell.snapshot()
         else:
             cell.has_unchecked_reads = True

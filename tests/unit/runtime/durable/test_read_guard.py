@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringcast import DurableActor, Every, Node, StoreError, handler, submit, testing
-from ringcast.runtime.durable.read_guard import LARGE_STATE
+from ringcast.runtime.durable.read_guard import CHECKED_BYTES
 from ringcast.runtime.durable.row_format import RowFormat
 
 CHANGED = "is read_only, but changed self.state"
@@ -45,7 +45,7 @@ class Shelf(DurableActor[list[Any]], name="test.GuardedShelf"):
             self.state.clear()
 
 
-@pytest.mark.parametrize("size", [1, LARGE_STATE])
+@pytest.mark.parametrize("size", [1, CHECKED_BYTES])
 async def test_only_the_handler_that_changed_the_state_fails(ringcast_node: Node, size: int) -> None:
     shelf = ringcast_node.ref(Shelf, "s")
     await shelf.add("x" * size)
@@ -62,7 +62,7 @@ async def test_reads_do_not_encode_a_large_state_and_still_save_no_change(
     ringcast_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shelf = ringcast_node.ref(Shelf, "s")
-    await shelf.add("x" * LARGE_STATE)
+    await shelf.add("x" * CHECKED_BYTES)
     await shelf.look()
     with monkeypatch.context() as patch:
         patch.delattr(RowFormat, "pack")
