@@ -218,9 +218,9 @@ def _advertised(given: str | None) -> str | None:
     return join_address(host, port or 0)
 
 
-def _expect(given: int | None, named: str | None) -> int | None:
+def _expect(given: int | str | None, named: str | None) -> int | None:
     if given is None and named is not None:
-        given = int(named) if named.isdecimal() else 0
+        given = int(named) if named.isdecimal() else named
     if given is not None and (isinstance(given, bool) or not isinstance(given, int) or given < 1):
         raise ConfigError(f"expect={given!r}: it takes the number of nodes with which the cluster begins, at least 1")
     return given

@@ -115,3 +115,8 @@ class TestTheSecretInTheEnvironment:
         environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4]), "RINGCAST_LOG": "critical"}
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=180)
         assert done.stdout.splitlines()[0] == f"{key} False", done.stderr
+
+
+def test_a_wrong_number_of_nodes_is_quoted_as_written() -> None:
+    with pytest.raises(ConfigError, match="expect='two'"):
+        options(None, None, None, None, None, None, environment={"RINGCAST_EXPECT": "two"})
