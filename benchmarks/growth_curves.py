@@ -342,12 +342,12 @@ async def reminders_of_one(size: int, measure: Measure) -> None:
 
 
 async def large_state(size: int, measure: Measure) -> None:
-    """Call a durable actor without changing its state, a dict of that many entries."""
+    """Call a durable actor without changing its state, a dict. The cost is per call and entry."""
     async with a_node() as node:
         account = node.ref(Account, 0)
         await account.fill(size)
         await account.size()
-        async with measure(SAMPLES):
+        async with measure(SAMPLES * size):
             for _ in range(SAMPLES):
                 await account.size()
 
@@ -396,9 +396,9 @@ CURVES = {
     "long-poll": Curve(long_poll),
     "cancel": Curve(cancel),
     "cancel-queued": Curve(cancel_queued),
-    "reminders-due": Curve(reminders_due, is_sliced=True, is_quick=False),
-    "reminders": Curve(reminders_of_one, largest=10_000, is_quick=False),
-    "large-state": Curve(large_state, is_quick=False),
+    "reminders-due": Curve(reminders_due, is_sliced=True),
+    "reminders": Curve(reminders_of_one, largest=10_000),  # each save writes all of them
+    "large-state": Curve(large_state),
     "prune": Curve(prune, is_sliced=True, is_quick=False),
     "classes": Curve(classes, largest=10_000),
 }

@@ -1,7 +1,7 @@
 """Spaces out long full garbage collections in a process that `run` has started.
 
 A full collection visits every live actor and blocks the event loop meanwhile. CPython starts one whenever the heap has
-grown by a quarter, so a node that activates many actors spends most of its time there. After a long one, the next is
+grown by a quarter, so a node that activates many actors is paused again and again. After a long one, the next is
 therefore postponed in proportion. Young generations and explicit calls of `gc.collect` are not affected.
 
 Thresholds that the application has set, before or after the start, are never changed.
