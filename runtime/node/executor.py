@@ -53,6 +53,7 @@ class Executor(TaskExecutor):
             self._leave()
             raise
         atexit.register(self._at_exit)
+        self.__enter__()  # joblib also finds one that is used without a block, as in a notebook
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more tasks, and leave the cluster when the submitted ones are done; see `TaskExecutor.shutdown`."""

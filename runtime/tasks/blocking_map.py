@@ -6,6 +6,7 @@ A generator is advanced only on the caller's thread: it may block, or use someth
 from __future__ import annotations
 
 import concurrent.futures
+import itertools
 import math
 import threading
 from collections.abc import Iterable, Iterator, Sized
@@ -100,18 +101,19 @@ class BlockingMap:
                 self._wait(changes, None)
 
     def _checked(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
+        results.reverse()  # each is popped, so that it is freed as soon as the reader drops it
         if has_failures or self._buffersize is not None:
             return self._one_by_one(results)
         self._yielded += len(results)
-        return iter(results)
+        return map(results.pop, itertools.repeat(-1, len(results)))
 
     def _one_by_one(self, results: list[Any]) -> Iterator[Any]:
-        for result in results:
-            if type(result) is Failed:
-                raise result.error
+        while results:
+            if type(results[-1]) is Failed:
+                raise results[-1].error
             self._yielded += 1
             self._read()
-            yield result
+            yield results.pop()
 
     def _read(self) -> bool:
         """Submit the items that are needed now, and return whether any were."""

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator, Awaitable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import ConfigError
 
 from ...discovery.forks import notify_after_fork
 from .capacity import Hello
 from .channels import Channels
+from .dask_host import DaskHost
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
@@ -46,6 +46,7 @@ class Engine:
         shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec)
         self.submitter = Submitter(*shared, task_bytes)
         self.runner = Runner(*shared, pool)
+        self.dask = DaskHost(host, channels, self.roster, packer, pool, self.reserve)
         notify_after_fork(self)
 
     async def fetch(self, handle: str) -> Any:
@@ -56,8 +57,6 @@ class Engine:
     @contextlib.asynccontextmanager
     async def reserve(self, most: int | None) -> AsyncIterator[int]:
         """See `TaskService.reserve`."""
-        if most is not None and (type(most) is not int or most < 1):
-            raise ConfigError(f"slots={most!r}: it takes a whole number of cores, at least 1, or None for all")
         slots = self.runner.slots
         count = min(slots.total.slots, most or slots.total.slots)
         self.roster.reserve(count)
@@ -103,6 +102,7 @@ class Engine:
         self.roster.stop()
         self.submitter.stop(why)
         self._transfers.stop()
+        await self.dask.stop()
         await self.runner.stop()
         await self._pool.stop()
 
@@ -114,9 +114,11 @@ class Engine:
     def _on_lost(self, node: str) -> None:
         self.submitter.lost(node)
         self.runner.lost(node)
+        self.dask.lost(node)
         self._transfers.lost(node)
 
     def _on_members_changed(self) -> None:
         self.runner.slots.total = self.roster.capacities[self._me].resources
         self.runner.advance()
         self.submitter.members_changed()
+        self.dask.members_changed()

@@ -7,7 +7,7 @@ import concurrent.futures
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, Self, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
@@ -19,6 +19,19 @@ from .kept import Kept
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+TURN_SECONDS = 1.0
+"""How long `shutdown` waits for a blocked event loop before it cancels futures."""
+
+_open: dict[TaskExecutor, int] = {}
+"""The executors whose blocks have been entered, in that order, each with the thread that entered it."""
+
+
+def innermost_executor() -> TaskExecutor | None:
+    """Return the open executor that this thread entered last, or else the last one of any thread."""
+    entered = _open.copy()
+    own = [executor for executor, thread in entered.items() if thread == threading.get_ident()]
+    return next(reversed(own or list(entered)), None)
 
 
 class TaskFuture(concurrent.futures.Future[R]):
@@ -99,6 +112,12 @@ class TaskExecutor(concurrent.futures.Executor):
         self._inbox: list[Span] = []
         self._is_shut_down = False
 
+    def __enter__(self) -> Self:
+        """Become the executor that joblib uses by default, until `shutdown`."""
+        _open.pop(self, None)
+        _open[self] = threading.get_ident()
+        return self
+
     @property
     def slots(self) -> int:
         """The number of slots in the cluster now."""
@@ -106,8 +125,8 @@ class TaskExecutor(concurrent.futures.Executor):
 
     @property
     def _max_workers(self) -> int:
-        """The same as `slots`, under the name that Dask reads."""
-        return self.slots
+        """`slots` under the name that Dask reads. With 0, Dask would submit nothing and wait for ever."""
+        return max(self.slots, 1)
 
     def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
         """Submit a task. The arguments are packed now, so later changes to them do not arrive.
@@ -170,10 +189,13 @@ class TaskExecutor(concurrent.futures.Executor):
             wait: Whether to wait for the submitted tasks.
             cancel_futures: Whether to cancel the tasks that have not been sent to a worker, and unfinished maps.
         """
+        _open.pop(self, None)
         with self._lock:
             self._is_shut_down = True
             futures, maps = list(self._futures), list(self._maps)
         if cancel_futures:
+            if futures:
+                self._let_idle_workers_begin()
             for future in futures:
                 future.cancel()
             for unfinished in maps:
@@ -191,6 +213,13 @@ class TaskExecutor(concurrent.futures.Executor):
             future.abort()
         for unfinished in list(self._maps):
             unfinished.cancel()
+
+    def _let_idle_workers_begin(self) -> None:
+        """Give the loop two turns: one queues the submitted tasks, and one hands them to this node's free workers."""
+        if asyncio._get_running_loop() is not self._dispatcher.loop:
+            turned = threading.Event()
+            self._post(lambda: self._post(turned.set))
+            turned.wait(TURN_SECONDS)
 
     def _require_open(self) -> None:
         if self._is_shut_down:

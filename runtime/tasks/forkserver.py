@@ -105,4 +105,5 @@ def _become_worker(descriptors: list[int]) -> None:
             import ctypes
 
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    WorkerMain.is_this_process = True
     WorkerMain(*descriptors).serve()

@@ -125,7 +125,7 @@ class MapRun:
         if self._delivered_bytes - self._taken_bytes + size >= self.limit:
             self.post(self.wake)
         if NUMBERS.issuperset(map(type, outcomes)):
-            return outcomes, False
+            return outcomes.copy(), False
         results = list(itertools.starmap(self._load, enumerate(outcomes, index)))
         return results, Failed in map(type, results)
 

@@ -31,6 +31,7 @@ from ...actors.ref import ActorRef
 from ..codec.error_parts import reduce_error
 from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
+from .arrays import ArraySharing
 from .files import Files
 from .functions import reduce_cached
 from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
@@ -234,6 +235,7 @@ class _Pickler(ByValuePickler):
         self.kept: list[Kept[Any]] = []
         self.classes: Classes | None = None
         self._is_argument = is_argument
+        self._sharing: ArraySharing | None = None
 
     def run(self, value: object) -> None:
         try:
@@ -246,6 +248,10 @@ class _Pickler(ByValuePickler):
     def reducer_override(self, obj: object) -> Any:
         if obj is _ref or obj is _kept or obj is _class:
             return NotImplemented
+        if type(obj) is ArraySharing:
+            self._sharing = obj
+        elif self._sharing is not None and (array := self._sharing.reduce(obj)) is not None:
+            return array
         if self.classes and isinstance(obj, type) and obj in self.classes:
             return _class, self.classes[obj]
         if type(obj) is CodeType:

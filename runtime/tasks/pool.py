@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import zlib
 
 from .execution import Worker
 from .files import Files
@@ -35,6 +36,7 @@ THREAD_VARIABLES = (
     "NUMEXPR_NUM_THREADS",
     "NUMBA_NUM_THREADS",
     "POLARS_MAX_THREADS",
+    "LOKY_MAX_CPU_COUNT",
 )
 """Set to a task's slots. Libraries read them once, so a worker only runs tasks with one number of slots."""
 
@@ -53,6 +55,11 @@ class WorkerPool:
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
         self._is_stopped = False
 
+    @property
+    def disk_folder(self) -> str:
+        """A private folder that is removed when the node ends. It exists from the first `acquire`."""
+        return self._folders[-1]
+
     async def acquire(self, slots: int, most: int) -> Worker:
         """Return a worker for tasks of `slots` cores, keeping about `most` processes.
 
@@ -65,7 +72,7 @@ class WorkerPool:
                 return worker
         if self._idle and len(self._workers) >= most:
             self._retire(next(iter(self._idle)))
-        worker = ProcessWorker(self._serving(), self._folders[-1], slots)
+        worker = ProcessWorker(self._serving(), self.disk_folder, slots)
         self._workers.add(worker)
         worker.ended.add_done_callback(lambda _: self._on_ended(worker))
         environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
@@ -148,8 +155,17 @@ class WorkerPool:
             process = subprocess.Popen(
                 [sys.executable, "-c", program, *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
+                env={**os.environ, "PYTHONHASHSEED": _hash_seed()},
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,  # Ctrl-C and signals to the node's group must leave it to clean up
             )
             on_error.pop_all()
         return process, ours
+
+
+def _hash_seed() -> str:
+    """Return the workers' PYTHONHASHSEED. Dask groups by `hash`, which must therefore agree between nodes.
+
+    The node's own value is not used, because Dask sets that variable in whichever process calls it.
+    """
+    return str(zlib.crc32(os.fsencode(os.environ.get("RINGCAST_TASK_HASH_SEED") or "ringcast")))

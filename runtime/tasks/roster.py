@@ -33,6 +33,11 @@ class Roster:
         self._changed = asyncio.Event()
         channels.handlers["hello"] = self._on_hello
 
+    @property
+    def address(self) -> str:
+        """The address at which members reach this node."""
+        return self._members[self.me].address
+
     def install(self, view: View) -> None:
         """Open and close channels according to a view."""
         self._members = members = {member.id: member for member in view.members}

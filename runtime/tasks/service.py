@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed
+from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
 
 from .capacity import TASKS, Hello
 from .hardware import hardware
@@ -89,7 +89,11 @@ class TaskService:
 
         The block begins when running tasks have freed them, and is given their number, which may be 0.
         """
-        return self._started().reserve(most)
+        return self._started().reserve(_checked_slots(most))
+
+    def dask_cluster(self, certificate: str, key: str, slots: int | None) -> AbstractAsyncContextManager[str]:
+        """See `ringcast.dask.cluster`. All of Dask's connections use this self-signed certificate (PEM)."""
+        return self._started().dask.cluster(certificate, key, _checked_slots(slots))
 
     def snapshot(self) -> list[dict[str, Any]]:
         """Return the tasks that wait or run on this node, in groups. The cost does not grow with the waiting tasks.
@@ -146,3 +150,9 @@ class TaskService:
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
         return node in self._host.kinds.members and self._started().channels.receive(node, session, offset, piece)
+
+
+def _checked_slots(most: int | None) -> int | None:
+    if most is not None and (type(most) is not int or most < 1):
+        raise ConfigError(f"slots={most!r}: it takes a whole number of cores, at least 1, or None for all")
+    return most

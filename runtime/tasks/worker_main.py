@@ -63,6 +63,8 @@ def framed(message: object) -> bytes:
 class WorkerMain:
     """The state of a worker process."""
 
+    is_this_process = False
+
     def __init__(self, data: int, control: int, shared: int) -> None:
         """Take over these file descriptors."""
         self._data, self._control = socket.socket(fileno=data), control

@@ -1,0 +1,57 @@
+"""`ArraySharing`: joblib's rule for NumPy arrays, under which large ones are shared and the others stay writable."""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from .kept import Kept
+
+
+class ArraySharing:
+    """As an argument of a task, decides how the arrays in the following arguments are pickled, at any depth."""
+
+    def __init__(self, shared_bytes: float, put: Callable[[Any], Kept[Any]] | None = None) -> None:
+        """Pass each array of at least `shared_bytes` to `put` once. Arrays are recognized by identity."""
+        self._shared_bytes, self._put = shared_bytes, put
+        self._kept: dict[int, tuple[weakref.ref[Any], Kept[Any]]] = {}
+
+    def reduce(self, value: Any) -> Any:
+        """Return the reduction of an array, and None for a value that is pickled as usual."""
+        if not isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ())):
+            return None
+        if isinstance(value, sys.modules["numpy"].memmap) and value.mode in ("r+", "w+"):
+            return _read_only, (self._reduce_array(value) or value.__reduce_ex__(4))  # writes would miss the file
+        return self._reduce_array(value)
+
+    def _reduce_array(self, value: Any) -> Any:
+        if value.nbytes < self._shared_bytes:
+            return value.__reduce_ex__(4)  # this protocol copies the data into the pickle
+        if self._put is None:
+            return None
+        kept, key = self._kept, id(value)
+        if key not in kept:
+            kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(value)
+        return _same, (kept[key][1],)
+
+    def release(self) -> None:
+        """Release the shared copies, once the tasks that use them have ended."""
+        self._kept.clear()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Keep the limit, because arguments are packed again for a node that lacks a module."""
+        return ArraySharing, (self._shared_bytes,)
+
+
+def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = None) -> object:
+    array = make(*args)
+    if state is not None:
+        array.__setstate__(state)
+    array.flags.writeable = False
+    return array
+
+
+def _same(value: object) -> object:
+    return value

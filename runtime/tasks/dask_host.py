@@ -1,0 +1,236 @@
+"""`DaskHost`: a node's part in Dask clusters. Dask itself is imported only in worker processes.
+
+The node that opens a cluster owns it: it runs the scheduler, and asks each member for a Dask worker. Both run in
+processes of the `WorkerPool`, so they end with their node. A member ends its worker when the owner asks or is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError, NodeStopped, WorkerLost
+
+from ...discovery.address import join_address, split_address
+from .channels import Channels
+from .dask_server import start_server
+from .execution import Death, Order, Report
+from .packing import Packer
+from .pool import WorkerPool
+from .process_worker import ProcessWorker
+from .roster import Roster
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+
+START_SECONDS = 30.0
+STOP_SECONDS = 5.0
+"""How long the owner waits for the members' workers to start, and to end."""
+
+RESTART_SECONDS = 0.5
+RESTART_SECONDS_MAX = 30.0
+"""The pause before a process is started again. It doubles with each start that fails."""
+
+
+@dataclass
+class _Cluster:
+    """A cluster that this node owns. `workers` has the state of each member that was sent `request`."""
+
+    request: tuple[str, str, str, int | None]
+    workers: dict[str, str] = field(default_factory=dict[str, str])
+    is_open: bool = True
+
+
+class DaskHost:
+    """Owns the Dask clusters that this node opens, and runs this node's workers for all clusters."""
+
+    def __init__(
+        self,
+        host: Host,
+        channels: Channels,
+        roster: Roster,
+        packer: Packer,
+        pool: WorkerPool,
+        reserve: Callable[[int | None], AbstractAsyncContextManager[int]],
+    ) -> None:
+        """Register the handlers of members' messages."""
+        self._host, self._channels, self._roster = host, channels, roster
+        self._packer, self._pool, self._reserve = packer, pool, reserve
+        self._numbers = itertools.count()
+        self._clusters: dict[int, _Cluster] = {}
+        self._workers: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._schedulers: set[asyncio.Task[None]] = set()
+        self._changed = asyncio.Event()
+        channels.handlers.update(dask_start=self._on_start, dask_stop=self._on_stop, dask_state=self._on_state)
+
+    @contextlib.asynccontextmanager
+    async def cluster(self, certificate: str, key: str, slots: int | None) -> AsyncIterator[str]:
+        """Own a cluster for the duration of a block, which is given the scheduler's address."""
+        async with self._scheduler(certificate, key) as address:
+            number = next(self._numbers)
+            cluster = self._clusters[number] = _Cluster((address, certificate, key, slots))
+            states = cluster.workers.values()
+            try:
+                self.members_changed()
+                await self._until(lambda: not self._roster.awaited and "starting" not in states, START_SECONDS)
+                if "running" not in states:
+                    self._host.log.warning("Dask has no worker yet: no member has Dask and a free slot")
+                yield address
+            finally:
+                cluster.is_open = False
+                try:
+                    for node in list(cluster.workers):
+                        self._channels.send(node, "dask_stop", number)
+                    await self._until(lambda: set(states) <= {"ended"}, STOP_SECONDS)
+                finally:
+                    del self._clusters[number]
+
+    def members_changed(self) -> None:
+        """Ask new members for a worker. Only those that may run this node's code learn the key."""
+        for (number, cluster), node in itertools.product(self._clusters.items(), self._roster.capacities):
+            has_slots = self._roster.capacities[node].resources.slots > 0
+            if cluster.is_open and node not in cluster.workers and has_slots and self._roster.pickles_with(node):
+                cluster.workers[node] = "starting"
+                self._channels.send(node, "dask_start", number, *cluster.request)
+        self._changed.set()
+
+    def lost(self, node: str) -> None:
+        """Forget a member's workers, and end those that this node runs for it."""
+        for cluster in self._clusters.values():
+            cluster.workers.pop(node, None)
+        for owner, number in self._workers:
+            if owner == node:
+                self._on_stop(owner, number)
+
+    async def stop(self) -> None:
+        """End this node's schedulers and workers."""
+        for cluster in self._clusters.values():
+            cluster.workers.clear()
+        self._changed.set()
+        tasks = [*self._workers.values(), *self._schedulers]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _until(self, condition: Callable[[], bool], seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not condition():
+                    self._changed.clear()
+                    await self._changed.wait()
+
+    def _on_state(self, node: str, number: int, state: str, why: str = "") -> None:
+        if why:
+            self._host.log.warning("a node runs no Dask worker", peer=node, reason=why)
+        if number in self._clusters:
+            self._clusters[number].workers[node] = state
+            self._changed.set()
+
+    def _on_start(self, owner: str, number: int, *request: Any) -> None:
+        report = partial(self._channels.send, owner, "dask_state", number)
+        if not self._roster.pickles_with(owner):
+            report("ended", "it runs no code of other nodes")
+            return
+
+        def on_done(task: asyncio.Task[None]) -> None:
+            if self._workers.get((owner, number)) is task:
+                del self._workers[owner, number]
+                if self._host.ended is None and owner in self._roster.hellos:
+                    report("ended", "" if task.cancelled() else repr(task.exception()))
+
+        task = self._workers[owner, number] = self._host.background(self._run_worker(report, *request))
+        task.add_done_callback(on_done)
+
+    def _on_stop(self, owner: str, number: int) -> None:
+        if (owner, number) in self._workers:
+            self._workers[owner, number].cancel()
+
+    async def _run_worker(
+        self, report: Callable[[str], None], scheduler: str, certificate: str, key: str, slots: int | None
+    ) -> None:
+        async with self._reserve(slots) as count:
+            if not count:
+                raise ConfigError("another Dask cluster has all of its slots")
+            rest = self._roster.capacities[self._roster.me].resources
+            options = {"scheduler_ip": scheduler, "nthreads": count, "name": self._roster.me}
+            options["memory_limit"] = rest.memory * count // (count + rest.slots)
+            start = partial(self._process, "Worker", certificate, key, options)
+            await self._supervise("worker", start, lambda _: report("running"))
+
+    @contextlib.asynccontextmanager
+    async def _scheduler(self, certificate: str, key: str) -> AsyncIterator[str]:
+        options = {"port": 0}
+        started: asyncio.Future[str] = self._host.loop.create_future()
+
+        def on_started(address: str) -> None:
+            options["port"] = int(address.rpartition(":")[2])  # clients reconnect to it after a restart
+            started.set_result(address)
+
+        start = partial(self._process, "Scheduler", certificate, key, options)
+        task = self._host.background(self._supervise("scheduler", start, on_started))
+        self._schedulers.add(task)
+        task.add_done_callback(self._schedulers.discard)
+        try:
+            either: list[asyncio.Future[Any]] = [started, task]
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            if task.cancelled():
+                raise NodeStopped("the node stopped while Dask's scheduler was starting", node=self._roster.me)
+            if task.done():
+                task.result()
+            yield started.result()
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _supervise(
+        self,
+        role: str,
+        start: Callable[[], AbstractAsyncContextManager[tuple[str, Callable[[], Awaitable[object]]]]],
+        on_started: Callable[[str], None],
+    ) -> None:
+        """Keep a process running. Only a failure of its first start is raised."""
+        pause = 0.0
+        while True:
+            try:
+                async with start() as (address, ended):
+                    if not pause:
+                        on_started(address)
+                    pause, reason = RESTART_SECONDS, await ended()
+            except Exception as error:
+                if not pause:
+                    raise
+                pause, reason = min(2 * pause, RESTART_SECONDS_MAX), error
+            await asyncio.sleep(pause)
+            how = f"it {reason.how}" if isinstance(reason, Death) else repr(reason)
+            self._host.log.warning("a Dask process has ended and is started again", role=role, reason=how)
+
+    @contextlib.asynccontextmanager
+    async def _process(
+        self, kind: str, certificate: str, key: str, options: dict[str, Any]
+    ) -> AsyncIterator[tuple[str, Callable[[], Awaitable[object]]]]:
+        """Run a Dask server. The block is given its address, and a function that waits for its end."""
+        me, packer = self._roster.me, self._packer
+        worker = await self._pool.acquire(1, 1)
+        if not isinstance(worker, ProcessWorker):
+            raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")
+        with contextlib.ExitStack() as stack:
+            try:
+                folder = tempfile.TemporaryDirectory(dir=self._pool.disk_folder, ignore_cleanup_errors=True)
+                host = join_address(split_address(self._roster.address)[0], 0).removesuffix(":0")
+                options = {**options, "host": host, "local_directory": stack.enter_context(folder)}
+                call = packer.pack((start_server, (kind, certificate, key, options), {}))
+                worker.start(Order(f"Dask {kind}", None, "", False, False, False, False, None, [call]))
+                if not isinstance(event := await worker.next_event(), Report):
+                    raise WorkerLost(f"Dask's {kind.lower()} ended while it was starting: {event}", node=me)
+                if not isinstance(outcome := event.results[0], str):
+                    raise packer.load_error(outcome)
+                yield outcome, worker.next_event
+            finally:
+                self._pool.release(worker, is_usable=False)
