@@ -44,7 +44,8 @@ def totals(path: Path) -> pl.DataFrame:
 
 
 def check(recipe: str, result: pl.DataFrame, query: str, paths: list[Path]) -> None:
-    expected = duckdb.read_parquet([str(path) for path in paths]).query("sales", query).fetchall()
+    duckdb.read_parquet([str(path) for path in paths]).create_view("sales")
+    expected = duckdb.execute(query).fetchall()
     if sorted(result.rows()) != sorted(expected):
         raise SystemExit(f"{recipe}: THE RESULT IS WRONG")
     print(f"{recipe}: {len(result)} rows from {sum(path.stat().st_size for path in paths) // 10**6} MB, same as DuckDB")

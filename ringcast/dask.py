@@ -14,7 +14,7 @@ try:
     from distributed import Security
     from distributed.utils import import_term
 except ImportError as error:
-    raise ImportError("ringcast.dask needs dask.distributed: pip install 'ringcast[dask]'") from error
+    raise ImportError("ringcast.dask needs dask.distributed: pip install distributed") from error
 
 __all__ = ["cluster"]
 

@@ -29,7 +29,7 @@ try:
     from joblib import ParallelBackendBase, register_parallel_backend
     from joblib.parallel import AutoBatchingMixin, FallbackToBackend, SequentialBackend
 except ImportError as error:
-    raise ImportError("ringcast.joblib needs joblib 1.5 or later: pip install 'ringcast[joblib]'") from error
+    raise ImportError("ringcast.joblib needs joblib 1.5 or later: pip install --upgrade joblib") from error
 
 __all__ = ["RingcastBackend"]
 

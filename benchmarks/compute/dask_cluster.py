@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib
+import itertools
 import os
 import statistics
 import time
@@ -36,16 +37,16 @@ async def in_turns(rounds: int, *works: Callable[[], Awaitable[object]]) -> list
 
 
 async def shuffles(rounds: int, rows: int, *clients: Any) -> list[float]:
-    def part(seed: int) -> Any:
+    def part(seed: int, run: int = 0) -> Any:
         return pandas.DataFrame(numpy.random.default_rng(seed).random((rows // PARTS, 4)), columns=list("kabc"))
 
     async def shuffle(client: Any) -> None:
-        frame = dataframe.from_map(part, range(PARTS), meta=whole[:0])
+        frame = dataframe.from_map(part, range(PARTS), meta=whole[:0], run=next(runs))
         shuffled = frame.set_index("k", divisions=[n / PARTS for n in range(PARTS + 1)])
         future = client.compute(shuffled.map_partitions(lambda it: it[it.a < 0.001]))
         assert (await future).equals(expected)
-        await client.cancel(future)  # or the next round would find the result
 
+    runs = itertools.count()  # gives each run other keys, or Dask would reuse the last result
     whole = pandas.concat(map(part, range(PARTS)))
     expected = whole[whole.a < 0.001].set_index("k").sort_index()
     return await in_turns(rounds, *(partial(shuffle, client) for client in clients))

@@ -225,7 +225,7 @@ class DaskHost:
                 folder = tempfile.TemporaryDirectory(dir=self._pool.disk_folder, ignore_cleanup_errors=True)
                 host = join_address(split_address(self._roster.address)[0], 0).removesuffix(":0")
                 options = {**options, "host": host, "local_directory": stack.enter_context(folder)}
-                call = packer.pack((start_server, (kind, certificate, key, options), {}))
+                call = packer.pack((start_server, (kind, certificate, key, options), dict[str, Any]()))
                 worker.start(Order(f"Dask {kind}", None, "", False, False, False, False, None, [call]))
                 if not isinstance(event := await worker.next_event(), Report):
                     raise WorkerLost(f"Dask's {kind.lower()} ended while it was starting: {event}", node=me)

@@ -14,18 +14,21 @@ from typing import Any
 def start_server(kind: str, certificate: str, key: str, options: dict[str, Any]) -> str:
     """Start a "Scheduler" or a "Worker" on a thread, and return its address. The process exits when that closes."""
     distributed = importlib.import_module("distributed")
-    if not importlib.import_module("dask").config.get("logging", None):
+    config = importlib.import_module("dask.config")
+    if not config.get("logging", None):
         logging.getLogger("distributed").setLevel(logging.WARNING)
     roles = ("client", "scheduler", "worker")
     pems = {f"tls_{role}_{part}": pem for role in roles for part, pem in (("cert", certificate), ("key", key))}
     security = distributed.Security(require_encryption=True, tls_ca_file=certificate, **pems)
     server_type = getattr(distributed, kind)
-    server_type.start_http_server = _serve_no_pages
+    # Dask always starts an HTTP server, which would show logs and call stacks without authentication.
+    config.set({f"distributed.{kind.lower()}.http.routes": []})
+    options |= {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
     address: Future[str] = Future()
 
     async def serve() -> None:
         try:
-            server = await server_type(protocol="tls", security=security, dashboard=False, **options)
+            server = await server_type(protocol="tls", security=security, **options)
         except Exception as error:
             address.set_exception(error.__cause__ or error)
             return
@@ -35,7 +38,3 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
 
     threading.Thread(target=lambda: asyncio.run(serve()), name="ringcast-dask", daemon=True).start()
     return address.result()
-
-
-def _serve_no_pages(*args: object, **kwargs: object) -> None:
-    """Dask's HTTP server shows logs and call stacks without authentication, and no option turns it off."""

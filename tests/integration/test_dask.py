@@ -9,6 +9,7 @@ import signal
 import sys
 from typing import Any
 
+import httpx
 import psutil
 import pytest
 
@@ -52,7 +53,10 @@ async def test_a_cluster_grows_shuffles_survives_a_killed_node_and_gives_its_slo
             try:
                 processes = [*await workers_of(client, 2), psutil.Process(await client.run_on_scheduler(os.getpid))]
                 for process in processes:
-                    assert [it.laddr.ip for it in process.net_connections() if it.status == "LISTEN"] == ["127.0.0.1"]
+                    assert {it.laddr.ip for it in process.net_connections() if it.status == "LISTEN"} == {"127.0.0.1"}
+                port = (await client.scheduler.identity())["services"]["dashboard"]
+                async with httpx.AsyncClient(trust_env=False, timeout=60) as web:
+                    assert (await web.get(f"http://127.0.0.1:{port}/info/main/logs.html")).status_code == 404
                 shuffled = client.persist(shuffle)
                 assert (await client.compute(shuffled)).equals(table.set_index("key").sort_index())
             finally:

@@ -52,7 +52,7 @@ def on_both_nodes(folder: Path, function: Any, *args: object) -> Any:
 
 
 def test_results_as_a_list_and_from_generators() -> None:
-    assert joblib.effective_n_jobs(None) == 2
+    assert joblib.effective_n_jobs() == 2
     for return_as, arrange in (("list", list), ("generator", list), ("generator_unordered", sorted)):
         results: Any = Parallel(return_as=return_as)(delayed(abs)(-n) for n in range(500))
         assert arrange(results) == list(range(500))
@@ -99,7 +99,7 @@ def test_a_failure_cancels_its_own_call_only(tmp_path: Path) -> None:
 
 
 def test_calls_inside_a_task_are_sequential(pool: Executor) -> None:
-    def is_sequential(**options: Any) -> bool:
+    def is_sequential(**options: Any) -> object:
         importlib.import_module("ringcast.joblib")
         return Parallel(**options)(delayed(os.getpid)() for _ in range(3)) == [os.getpid()] * 3
 
