@@ -128,6 +128,8 @@ class Session:
         "docs/queues.md",
         "docs/dicts.md",
         "docs/tasks.md",
+        "docs/executors.md",
+        "docs/choosing.md",
     ],
 )
 def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Path) -> None:

@@ -77,9 +77,8 @@ def test_links_of_every_page_lead_somewhere() -> None:
 def test_examples_are_short() -> None:
     """Those that also start and kill processes may be longer."""
     lines = {file.name: len(file.read_text().splitlines()) for file in tracked("examples/*.py")}
-    assert {
-        name: n for name, n in lines.items() if n >= 80 and name not in ("census.py", "bank.py", "auction.py")
-    } == {}
+    with_processes = ("census.py", "bank.py", "auction.py", "importer.py")
+    assert {name: n for name, n in lines.items() if n >= 80 and name not in with_processes} == {}
 
 
 def test_no_file_knows_one_machine_or_one_registry() -> None:
