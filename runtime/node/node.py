@@ -268,8 +268,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         keep_real_time(self._loop)
         self._parts.bind(self._loop)
         self._first_view = self._loop.create_future()
-        self._membership.update(hosts=self._hosted())
-        self._joining = joining = asyncio.ensure_future(self._join(self._first_view))
+        classes = self._hosted()
+        self._membership.update(hosts=classes)
+        self._joining = joining = asyncio.ensure_future(self._join(classes, self._first_view))
         try:
             await joining
         except BaseException:
@@ -293,10 +294,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._has_begun.set()
         self._log.info("node has joined", cluster=self._options.cluster, address=self.address, view=self.view.number)
 
-    async def _join(self, first_view: asyncio.Future[None]) -> None:
+    async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
         if self._http is not None:
             self._http.open(self)
-        await self._parts.store.start(self._hosted())
+        await self._parts.store.start(classes)
         await self._membership.start()
         await first_view
         with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
