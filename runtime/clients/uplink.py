@@ -359,7 +359,8 @@ class Uplink:
         finally:
             if connection.link is None and raw is not None:
                 raw.close()
-            if answer.done() and not answer.cancelled():
+            answer.cancel()  # if connecting was interrupted, nobody would retrieve a later error
+            if not answer.cancelled():
                 answer.exception()
 
     def _node_identity(self, tls: ssl.SSLObject) -> Identity:
