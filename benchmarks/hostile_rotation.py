@@ -90,11 +90,14 @@ async def rotation() -> Figures:
 
         async def load() -> None:
             async with asyncio.TaskGroup() as group:
+                loop = asyncio.get_running_loop()
+                first = loop.time()
                 for number in itertools.count():
                     if is_over.is_set():
                         return
                     group.create_task(ask(nodes[number % NODES], number))
-                    await asyncio.sleep(1 / ASKS_PER_SECOND)
+                    if (early := first + (number + 1) / ASKS_PER_SECOND - loop.time()) > 0:
+                        await asyncio.sleep(early)  # after a late wake-up, catch up so that the rate holds
 
         loading = asyncio.ensure_future(load())
         began = asyncio.get_running_loop().time()

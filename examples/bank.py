@@ -134,7 +134,7 @@ async def main(transfers: int, kills: int) -> int:
     plan = [(source, target, random.randrange(EACH // 2)) for source, target in pairs]
     with tempfile.TemporaryDirectory() as folder:
         arguments = "--serve", f"bank-{os.getpid()}", f"sqlite:///{folder}/bank.db"
-        processes = list(await asyncio.gather(*(start(*arguments) for _ in range(NODES))))
+        processes = [await start(*arguments) for _ in range(NODES)]  # the first founds the cluster, the others join
         try:
             async with asyncio.timeout(LIMIT), Node(cluster=arguments[1], hosts=[]) as node:
                 await node.wait_for_members(NODES + 1)

@@ -16,6 +16,7 @@ import pytest
 from ringcast import CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
+from ringcast.runtime.clients import uplink
 from ringcast.runtime.clients.pace import BURST, LONG, Pace, TimeQuota
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.transport import frames as wire
@@ -189,11 +190,16 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.alone
-async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path) -> None:
-    count = 150
-    config = NodeConfig(client_connections=count, client_connections_each=count)
+async def test_many_small_clients_of_one_name_are_served_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count, patience = 150, 50.0  # both ends of all handshakes share this thread, so each lasts as long as all together
+    monkeypatch.setattr(uplink, "HANDSHAKE", patience)
+    config = NodeConfig(
+        client_connections=count, client_connections_each=count, handshakes_pending=count, handshake_timeout=patience
+    )
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
-        clients = [out.client() for _ in range(count)]
+        clients = [out.client(connect_timeout=patience) for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
         [budget] = out.gateway._parts.gateway._budgets.values()
         assert len(budget.links) == count

@@ -221,10 +221,14 @@ async def test_reminders_are_undone_with_their_turn(store: MemoryStore) -> None:
 
 
 @pytest.mark.parametrize("where", [LOCAL, REMOTE])
-async def test_reminders_wait_for_the_next_run_of_their_node(store: MemoryStore, where: str) -> None:
+async def test_reminders_wait_for_the_next_run_of_their_node(
+    store: MemoryStore, where: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with books(where, store) as place:
-        await place.node.ref(Clock, "c").at("x", time.time() + 0.4, "after the restart")
+        await place.node.ref(Clock, "c").at("x", due := time.time() + 60, "after the restart")
     assert gates.seen == []
+    real_time, skipped = time.time, due - 0.3 - time.time()
+    monkeypatch.setattr(time, "time", lambda: real_time() + skipped)
     async with books(where, store):
         await eventually(lambda: gates.seen == ["after the restart"])
 

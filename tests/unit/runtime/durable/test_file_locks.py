@@ -12,6 +12,9 @@ import pytest
 from ringcast.runtime.durable.file_locks import InUseError, is_used, take_slot
 from ringcast.runtime.durable.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 
+# Python 3.12+ warns if any thread runs, such as a test runner's own. The children here need no other thread's locks.
+pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+
 ALONE = StoreUser("a", "shop", ("t1",), NOBODY)
 MEMBER = replace(ALONE, node="b", looks=AROUND)
 LATER = replace(MEMBER, node="c", tags=("t2", "t1"))

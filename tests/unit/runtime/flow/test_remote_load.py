@@ -64,7 +64,7 @@ async def answer(calls: list[Call], number: int, error: Exception | None = None)
         if error is None:
             call.set_result(None)
         else:
-            call.fail(error)
+            call.set_exception(error)
     del calls[:number]
     await asyncio.sleep(0)  # callbacks of futures come by the loop
 
