@@ -1,6 +1,6 @@
 "use strict";
 
-const ROWS = 10; // shown of each table until the reader asks for all
+const ROWS = innerWidth > 640 ? 20 : 5; // shown of each table until the reader asks for all
 const HISTORY = 150; // overviews in the charts: five minutes
 const RETRY_MS = 2000, SILENCE_MS = 8000, TYPING_MS = 300;
 
@@ -75,7 +75,6 @@ const text = (label, key, show = String) => ({ label, key, show });
 const short = (label, key, show) => ({ label, key, show, kind: "short" });
 const number = (label, key, show = count) => ({ label, key, show, kind: "number" });
 const reported = show => (value, node) => node.reason ? "–" : show(value);
-const actorColumn = text("actor", "actor", name => link(name));
 
 const TABLES = {
   nodes: {
@@ -107,8 +106,9 @@ const TABLES = {
   },
   queues: {
     empty: "No message waits.",
+    limit: 7, // short queues come and go, and would make the page jump
     columns: [
-      actorColumn,
+      text("actor", "actor", name => link(name)),
       number("messages wait", "waiting", (n, queue) => [queue.grows && flagged("growing ↑ ", true), count(n)]),
       number("a new one waits", "wait_s", wait => wait === Infinity ? "until it is back" : duration(wait)),
     ],
@@ -136,8 +136,7 @@ const TABLES = {
     empty: "None.",
     columns: [
       text("what", "event", (event, row) =>
-        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), soft(row.why)]),
-      actorColumn,
+        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(row.why)]),
       text("node", "node", code),
       number("times", "times"),
       number("last at", "at", clock),
@@ -145,7 +144,11 @@ const TABLES = {
   },
   dead_letters: {
     empty: "None.",
-    columns: [actorColumn, text("message", "method", code), text("why", "reason"), number("times", "times"), number("last at", "at", clock)],
+    columns: [
+      text("message", "actor", (actor, row) => [link(actor), code(`.${row.method}`), soft(row.reason)]),
+      number("times", "times"),
+      number("last at", "at", clock),
+    ],
   },
 };
 
@@ -156,18 +159,18 @@ function sorted(rows, sorting) {
 }
 
 function showTable(id) {
-  const { columns, empty, keepsOrder } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id], sorting);
+  const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id], sorting);
   $(id).parentElement.hidden = !rows.length && !empty;
   if (!rows.length) return patch($(id), soft(empty));
   const head = columns.map(({ label, key, kind }) =>
     el("th", { class: kind, scope: "col", "aria-sort": sorting?.key === key ? sorting.order : null },
       keepsOrder ? label : el("button", { "data-table": id, "data-sort": key }, label)));
-  const body = (expanded.has(id) ? rows : rows.slice(0, ROWS)).map(row =>
+  const body = (expanded.has(id) ? rows : rows.slice(0, limit)).map(row =>
     el("tr", {}, columns.map(({ label, key, kind, show }) =>
       el("td", { class: kind, "data-label": label }, row[key] == null ? kind && "–" : show(row[key], row)))));
   patch($(id),
     el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)),
-    rows.length > ROWS && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
+    rows.length > limit && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
     overview.omitted[id] && soft(`${count(overview.omitted[id])} more are not listed.`));
 }
 

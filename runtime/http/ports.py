@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import hashlib
 import multiprocessing
 import os
 import socket
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from ringcast.errors import ConfigError
 
 from ...discovery.address import join_address
+from ...security.private import user_data
 from ...security.variables import variable
 
 FEATURE = "http"
@@ -39,9 +42,7 @@ def listen(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        listener = socket.create_server(
-            (host, port), family=family, reuse_port=is_shared and port != 0, dualstack_ipv6=host == "::"
-        )
+        listener = socket.create_server((host, port), family=family, reuse_port=is_shared, dualstack_ipv6=host == "::")
     except (OSError, ValueError) as error:
         why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
         raise ConfigError(
@@ -49,6 +50,36 @@ def listen(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
         ) from None
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted connections inherit it
     return listener
+
+
+@contextlib.contextmanager
+def reserved(host: str, port: int, cluster: str) -> Iterator[None]:
+    """Keep other clusters' workers off a shared port; the kernel would spread requests over both.
+
+    Each worker holds a shared lock on a file named for the port and its cluster. Without a writable data folder, as in
+    a read-only container, nothing is checked.
+
+    Raises:
+        ConfigError: If workers of another cluster hold the port.
+    """
+    with contextlib.ExitStack() as held:
+        try:
+            folder = user_data() / "ports" / port_identity(host, port)
+            for part in (folder.parents[1], folder):
+                part.mkdir(0o700, parents=True, exist_ok=True)
+            own = folder / hashlib.sha256(cluster.encode()).hexdigest()[:16]
+            with (folder / ".turn").open("a") as turn:
+                fcntl.flock(turn, fcntl.LOCK_EX)
+                for other in set(folder.glob("[!.]*")) - {own}:
+                    with other.open("a") as file:
+                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(held.enter_context(own.open("a")), fcntl.LOCK_SH)
+        except BlockingIOError:
+            why = "it is in use by workers of another cluster; give another port"
+            raise ConfigError(f"cannot serve HTTP on {join_address(host, port)}: {why}") from None
+        except (OSError, ConfigError):
+            pass
+        yield
 
 
 def port_identity(host: str, port: int) -> str:

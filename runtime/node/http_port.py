@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
 from ...discovery.address import is_loopback
 from ..http.extras import require_extra
-from ..http.ports import FEATURE, is_worker, listen, port_identity
+from ..http.ports import FEATURE, is_worker, listen, port_identity, reserved
 from ..http.settings import TokenFile, parse_address, read_token
 from ..http.vitals import Vitals
 
@@ -45,6 +46,7 @@ class HttpPort:
         require_extra("http", f"serving HTTP on {address}")
         self._token = read_token(token_file)
         self._server: Server | None = None
+        self._reservation = ExitStack()
         self.features = {FEATURE: port_identity(self._host, self._port)} if self._port else {}
 
     @property
@@ -61,11 +63,14 @@ class HttpPort:
         self._server = None  # a forked child has inherited its parent's
         access = Access(self._token, is_public=not is_loopback(self._host), node=lambda: node.id)
         app = operations_app(partial(vitals_of, node), access, port_identity=self.features.get(FEATURE))
-        self._server = Server(app, listen(self._host, self._port, is_shared=is_worker()))
+        if is_shared := self._port != 0 and is_worker():
+            self._reservation.enter_context(reserved(self._host, self._port, node.cluster))
+        self._server = Server(app, listen(self._host, self._port, is_shared=is_shared))
         node._log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
 
     async def close(self) -> None:
         """Stop serving."""
+        self._reservation.close()
         server, self._server = self._server, None
         if server is not None:
             await server.stop()

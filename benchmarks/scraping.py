@@ -1,0 +1,154 @@
+"""What the HTTP port costs, and how it answers under load: ``python -m benchmarks scraping``.
+
+Rates are per CPU second of this process, which holds both nodes. Requests come from another process. Needs the `test`
+extra, and exits with 1 if a goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import multiprocessing
+import re
+from collections.abc import AsyncIterator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from statistics import median
+from time import monotonic, process_time, sleep
+
+import psutil
+
+from ringcast import Actor, Node, Seeds, run, tell
+
+Figure = tuple[str, float, float]
+"""A description with its unit, the value, and the highest value that meets the goal."""
+
+
+class Light(Actor, name="scraping:Light", idle_after=1.0):
+    async def add(self) -> None:
+        pass
+
+    async def burn(self, seconds: float) -> None:
+        end = monotonic() + seconds
+        while monotonic() < end:
+            pass
+
+    async def block(self, seconds: float) -> None:
+        sleep(seconds)  # noqa: ASYNC251
+
+
+class Heavy(Light, name="scraping:Heavy"):
+    pass
+
+
+def request(address: str, path: str, times: int, pause: float) -> tuple[str, float]:
+    """Return the last answer, and the milliseconds of the slowest. Of an event stream, read one event each time."""
+    text, slowest = "", 0.0
+    with closing(HTTPConnection(address, timeout=30)) as connection:
+        if path.endswith("events"):
+            connection.request("GET", path)
+            stream = connection.getresponse()
+            return [(stream.readline() + stream.readline()).decode() for _ in range(times)][-1], 0.0
+        for _ in range(times):
+            sleep(pause)
+            began = monotonic()
+            connection.request("GET", path, headers={"Connection": "close"})
+            text = connection.getresponse().read().decode()
+            slowest = max(slowest, monotonic() - began)
+    return text, slowest * 1000
+
+
+class Bench:
+    def __init__(self, node: Node, caller: Node, outside: Executor) -> None:
+        self.node, self.caller, self.outside = node, caller, outside
+
+    def get(self, path: str, times: int = 1, pause: float = 0.0) -> asyncio.Future[tuple[str, float]]:
+        return asyncio.wrap_future(self.outside.submit(request, str(self.node.http_address), path, times, pause))
+
+    async def accuracy(self) -> AsyncIterator[Figure]:
+        await self.get("/metrics")
+        scrapes = self.get("/metrics", 10, 1.0)
+        while not scrapes.done():
+            await self.node.ref(Heavy, 0).burn(0.0009)
+            await self.node.ref(Light, 0).burn(0.0001)
+            await asyncio.sleep(0.002)
+        shown = dict(re.findall(r'loop_seconds_total{actor_class="scraping:(\w+)\S+ (\S+)', scrapes.result()[0]))
+        yield "error in loop times of 9 to 1, %", 100 * abs(float(shown["Heavy"]) / float(shown["Light"]) / 9 - 1), 20
+
+    async def rate(self, *, is_told: bool, is_scraped: bool) -> float:
+        self.node._reports.stop()
+        light = (self.node if is_told else self.caller).ref(Light, 0)
+        count, began, end = 0, process_time(), monotonic() + 1
+        scrapes = [self.get("/metrics")] if is_scraped else []
+        while monotonic() < end:
+            for _ in range(100):
+                await (tell(light.add) if is_told else light.add())
+            count += 100
+        await asyncio.gather(*scrapes)
+        return count / (process_time() - began)
+
+    async def cost(self, rounds: int) -> AsyncIterator[Figure]:
+        for name, told in (("local tells", True), ("remote asks", False)):
+            kept = [
+                await self.rate(is_told=told, is_scraped=True) / await self.rate(is_told=told, is_scraped=False)
+                for _ in range(rounds)
+            ]
+            yield f"{name} lost to a scrape each second, %", 100 * (1 - median(kept)), 2
+
+    async def blocked(self, seconds: int) -> AsyncIterator[Figure]:
+        light = self.node.ref(Light, 0)
+        for name, block in (("time.sleep", light.block), ("a Python loop", light.burn)):
+            page, probes = self.get("/api/overview", 1, 0.2), self.get("/livez", 4 * seconds, 0.2)
+            await block(seconds + 1)
+            text, waited = await page
+            assert "scraping.py" in json.loads(text)["blocked"]["at"]
+            yield f"blocked by {name}: the line is named after, ms", waited, 1000
+            yield f"blocked by {name}: slowest /livez, ms", (await probes)[1], 100
+
+    async def open_page(self, seconds: int) -> AsyncIterator[Figure]:
+        before, page = psutil.Process().memory_info().rss, self.get("/api/events", seconds // 2 + 1)
+        while not page.done():
+            for key in range(100):
+                await tell(self.node.ref(Light, key).add)
+            await asyncio.sleep(0.009)
+        page.result()
+        yield f"growth with the page open for {seconds} s, MB", (psutil.Process().memory_info().rss - before) / 1e6, 10
+
+    async def churn(self) -> AsyncIterator[Figure]:
+        before, _ = await self.get("/metrics", 2, 1.1)
+        for key in range(100_000):
+            await self.node.ref(Light, key).add()
+        after, _ = await self.get("/metrics", 2, 1.1)
+        yield "new series after 100,000 keys", after.count("\n") - before.count("\n"), 0
+
+
+async def measure(outside: Executor, rounds: int, blocked: int, page: int) -> bool:
+    missed = 0
+    async with (
+        Node(cluster="scraping", discovery=[], http="127.0.0.1:0") as node,
+        Node(cluster="scraping", discovery=[Seeds([node.address])], hosts=[]) as caller,
+    ):
+        bench = Bench(node, caller, outside)
+        for part in (
+            bench.accuracy(),
+            bench.cost(rounds),
+            bench.blocked(blocked),
+            bench.open_page(page),
+            bench.churn(),
+        ):
+            async for what, value, goal in part:
+                missed += value > goal
+                print(f"{what:60}{value:8.1f}  goal {goal:g}{'  MISSED' * (value > goal)}", flush=True)
+    return not missed
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks scraping", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--blocked", type=int, default=5, help="seconds for which the loop is blocked, up to 25")
+    parser.add_argument("--page", type=int, default=10, help="seconds for which the page is open; the goal is for 3600")
+    options = parser.parse_args(arguments)
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as outside:
+        return 0 if run(measure(outside, options.rounds, options.blocked, options.page)) else 1

@@ -1,0 +1,42 @@
+"""Series stay bounded, and their counters never fall."""
+
+import random
+
+from ringcast.runtime.http.series import CLASSES_MAX, METHODS_MAX, ClassSeries
+from ringcast.runtime.reports.shapes import ClassReport
+
+
+def report(number: int, turns: int) -> ClassReport:
+    return {
+        "name": f"C{number}",
+        "by_value": number < 3,
+        "actors": 1,
+        "spawned": 0,
+        "turns": turns,
+        "failures": 0,
+        "waiting": number,
+        "waiting_max": number,
+        "running_seconds_max": 0.0,
+        "loop_seconds": turns / 7,
+        "handlers": {name: {"counts": [turns / 5, 0, 0, 0, 0, 0, 0], "seconds": turns / 3} for name in "abcde"},
+        "calls": None,
+    }
+
+
+def test_counters_never_fall_while_the_busiest_classes_change() -> None:
+    chance, turns, series = random.Random(1), [0] * 80, ClassSeries()
+    last: dict[tuple[str, ...], list[float]] = {}
+    for step in range(8):
+        turns = [count + chance.randrange(1000 * 4**step) for count in turns]
+        found = series.update([report(*pair) for pair in enumerate(turns)])
+        now = {(one["name"], *one["labels"].values()): one["values"] for one in found}
+        assert len({key[1] for key in now} - {"other", "by value"}) == CLASSES_MAX
+        assert sum(len(key) == 3 for key in now) <= METHODS_MAX
+        assert ("ringcast_turns_total", f"C{max(range(3, 80), key=turns.__getitem__)}") in now
+        for key in now.keys() & last.keys():
+            if key[0].endswith(("_total", "_seconds")):
+                assert all(new >= old for new, old in zip(now[key], last[key], strict=True))
+        last |= now
+        assert sum(values[0] for key, values in last.items() if key[0] == "ringcast_turns_total") == sum(turns)
+    assert last["ringcast_mailbox_messages", "by value"] == [3]
+    assert last["ringcast_mailbox_messages_max", "by value"] == [2]
