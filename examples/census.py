@@ -1,10 +1,11 @@
 """Count every identifier of Python's standard library on several nodes, and kill one on the way.
 
-    python examples/census.py [--nodes 3] [--kill 1] [--limit FILES] [--json]
+    python examples/census.py [--nodes 3] [--kill 1] [--limit FILES] [--json] [--watch]
 
 Expect a progress bar, a node that is killed when 40 % is done, and a report that ends with
 ``exact match: yes``: the counts of the cluster against those of a single process. Takes well
-under a minute.
+under a minute. The first line is the address of the dashboard. With ``--watch`` the demo goes on
+until Ctrl-C, and kills and replaces a node every 20 seconds.
 
 `FileCounter` reads some modules and sends what it found to the shards, each of which keeps the
 counts of its part of all identifiers. Shards are durable: a merge is saved before it is
@@ -19,6 +20,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import platform
@@ -42,7 +44,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from ringcast import Actor, CallError, DurableActor, Node, StoreError, handler, run, using
+from ringcast import Actor, CallError, ConfigError, DurableActor, Node, StoreError, handler, run, using
 
 SHARDS = 32
 BATCH = 16
@@ -57,6 +59,8 @@ RETRY = 0.01
 """Seconds before a call that failed is tried again."""
 LIMIT = 120.0
 """Seconds after which the census gives up; it takes about a fifth of that."""
+WATCH_STEP = 10.0
+"""With ``--watch``, the seconds before a node is killed, and before it is replaced."""
 SKIPPED = "."
 """Stands in the counts for a file that is not Python in a known encoding; no identifier is a dot."""
 
@@ -256,6 +260,16 @@ class Report:
     exact_match: bool = False
 
 
+async def pause_of(ref: Shard | FileCounter, since: float) -> float:
+    """Return how long after `since` the actor answers again."""
+    while True:
+        try:
+            await ref.process()
+            return time.perf_counter() - since
+        except (CallError, StoreError):
+            await asyncio.sleep(RETRY)
+
+
 class Census:
     """Drives one count from a node that hosts nothing."""
 
@@ -317,16 +331,7 @@ class Census:
         victim.process.kill()
         now = time.perf_counter()
         victim.killed_after = round(now - self._start, 3)
-        self._pauses += [asyncio.create_task(self._pause(ref, now)) for ref in probed]
-
-    async def _pause(self, ref: Shard | FileCounter, since: float) -> float:
-        """Return how long after `since` the actor answers again."""
-        while True:
-            try:
-                await ref.process()
-                return time.perf_counter() - since
-            except (CallError, StoreError):
-                await asyncio.sleep(RETRY)
+        self._pauses += [asyncio.create_task(pause_of(ref, now)) for ref in probed]
 
     async def _summarize(self, counts: Counter[str], tallies: list[Tally]) -> None:
         report, pauses = self.report, await asyncio.gather(*self._pauses)
@@ -350,6 +355,53 @@ class Census:
             report.pause_median = round(statistics.median(pauses), 3)
 
 
+@contextlib.asynccontextmanager
+async def driver_node(cluster: str, console: Console) -> AsyncGenerator[Node]:
+    """Run the node that drives the demo. It serves the dashboard, if that is installed."""
+    try:
+        node = Node(cluster=cluster, hosts=[], labels={"role": "driver"}, http="127.0.0.1:0")
+    except ConfigError:
+        node = Node(cluster=cluster, hosts=[])
+    async with node:
+        if not console.stderr or console.is_terminal:  # a program that reads --json gets nothing else
+            where = f"http://{node.http_address}/" if node.http_address else "needs pip install 'ringcast[http]'"
+            console.print(f"{'dashboard':>12}  {where}", markup=False)
+        yield node
+
+
+async def watch(nodes: int, kill: int, limit: int | None, console: Console, log: IO[bytes], folder: str) -> None:
+    """Count at an easy pace until interrupted, while nodes are killed and replaced."""
+    cluster, store = f"census-{os.getpid()}", f"sqlite:///{folder}/state.db"
+
+    async def count(node: Node) -> None:
+        for number, path in enumerate(itertools.cycle(standard_library(limit))):
+            with contextlib.suppress(CallError, StoreError):
+                await node.ref(FileCounter, number).count([path])
+            await asyncio.sleep(0.1)
+
+    async with node_processes(nodes, cluster, store, log) as children, driver_node(cluster, console) as node:
+        for child in children:
+            child.node = await child.line()
+        await node.wait_for_members(nodes + 1, timeout=30)
+        console.print(f"{'counting':>12}  on {nodes} nodes, until Ctrl-C")
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(count(node))
+            while kill:
+                await asyncio.sleep(WATCH_STEP)
+                victim, shards = children[0], [node.ref(Shard, i) for i in range(SHARDS)]
+                hit = [ref for ref in shards if (await node.locate(ref)).id == victim.node]
+                victim.process.kill()
+                pauses = await asyncio.gather(*[pause_of(ref, time.perf_counter()) for ref in hit])
+                back = f"its {len(hit)} shards were back after {max(pauses, default=0):.2f} s"
+                console.print(f"{'killed':>12}  node {victim.node}; {back}", highlight=False)
+                await children.pop(0).end()
+                await asyncio.sleep(WATCH_STEP)
+                children.append(new := Child(await start("--node", cluster, "--store", store, log=log)))
+                await new.line()
+                new.node = await new.line()
+                console.print(f"{'started':>12}  node {new.node}", highlight=False)
+
+
 async def census(nodes: int, kill: int, limit: int | None, console: Console, log: IO[bytes], folder: str) -> Report:
     cluster, store, files = f"census-{os.getpid()}", f"sqlite:///{folder}/state.db", standard_library(limit)
     alone = await start("--alone", *(["--limit", str(limit)] if limit else []), log=log)
@@ -366,7 +418,7 @@ async def census(nodes: int, kill: int, limit: int | None, console: Console, log
     try:
         async with asyncio.timeout(LIMIT), node_processes(nodes, cluster, store, log) as children:
             ready = time.perf_counter()
-            async with Node(cluster=cluster, hosts=[]) as node:
+            async with driver_node(cluster, console) as node:
                 await node.wait_for_members(nodes + 1, timeout=30)
                 found = time.perf_counter() - ready
                 for child in children:
@@ -418,6 +470,7 @@ def main() -> int:
     parser.add_argument("--kill", type=int, default=1, help="how many of them to kill; the last survives")
     parser.add_argument("--limit", type=int, help="count only so many files")
     parser.add_argument("--json", action="store_true", help="print the report as one object")
+    parser.add_argument("--watch", action="store_true", help="go on until Ctrl-C, to be watched on the dashboard")
     parser.add_argument("--node", metavar="CLUSTER", help=argparse.SUPPRESS)
     parser.add_argument("--store", help=argparse.SUPPRESS)
     parser.add_argument("--alone", action="store_true", help=argparse.SUPPRESS)
@@ -434,9 +487,13 @@ def main() -> int:
         parser.error("it takes --nodes of at least 1, --kill of less than that, and --limit of at least 1")
     with tempfile.TemporaryFile() as log, tempfile.TemporaryDirectory() as folder:
         try:
-            report = run(census(given.nodes, given.kill, given.limit, Console(stderr=given.json), log, folder))
+            arguments = given.nodes, given.kill, given.limit, Console(stderr=given.json), log, folder
+            if given.watch:
+                run(watch(*arguments))
+                return 0
+            report = run(census(*arguments))
         except KeyboardInterrupt:
-            return 130
+            return 0 if given.watch else 130
         except BaseException:
             log.seek(0)
             sys.stderr.write(log.read().decode(errors="replace"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -11,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.unit.runtime.http.web_client import fetch
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +67,7 @@ def test_the_report_for_people() -> None:
     lines = dict([*line.strip().split("  ", 1), ""][:2] for line in done.stdout.splitlines())
     assert lines["exact match"].strip() == "yes"
     assert lines["nodes"].strip().startswith("2 found each other in ")
-    assert {"files", "identifiers", "messages", "work", "pause", "durable"} <= lines.keys()
+    assert {"dashboard", "files", "identifiers", "messages", "work", "pause", "durable"} <= lines.keys()
 
 
 @pytest.mark.parametrize("wrong", [("--nodes", "0"), ("--kill", "3"), ("--kill", "-1"), ("--limit", "0")])
@@ -110,3 +113,18 @@ def test_what_does_not_tokenize_counts_the_same_everywhere(tmp_path: Path, monke
     assert demo.identifiers([str(good)]) == Counter({"x": 2, "f": 1, "größe": 1})
     assert demo.identifiers([str(bad), str(odd)]) == Counter({demo.SKIPPED: 2})
     assert demo.shard_of("größe") == 9  # in every process
+
+
+def test_watching_shows_a_node_die_and_be_replaced_until_ctrl_c() -> None:
+    hurried = "import census, sys; census.WATCH_STEP = 0.5; sys.exit(census.main())"
+    command = [sys.executable, "-c", hurried, "--watch", "--nodes=2", "--limit=3"]
+    with subprocess.Popen(command, cwd=EXAMPLES, stdout=subprocess.PIPE, text=True) as demo:
+        assert demo.stdout
+        try:
+            address = demo.stdout.readline().split("/")[2]
+            assert [demo.stdout.readline().split()[0] for _ in range(3)] == ["counting", "killed", "started"]
+            assert fetch(address, "/api/overview").json()["cluster"] == f"census-{demo.pid}"
+            demo.send_signal(signal.SIGINT)
+            assert demo.wait(60) == 0
+        finally:
+            demo.kill()
