@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 setup: $(VENV)/dev
 
-demo: $(VENV)/runtime
+demo: $(VENV)/http
 	$(BIN)/python examples/census.py $(ARGS)
 
 test: $(VENV)/test
@@ -93,10 +93,14 @@ $(VENV)/runtime: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable .
 	@touch $@
 
+$(VENV)/http: pyproject.toml | $(BIN)/pip
+	$(PIP) --editable '.[http]'
+	@touch $(VENV)/runtime $@
+
 $(VENV)/test: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[test]'
-	@touch $(VENV)/runtime $@
+	@touch $(VENV)/runtime $(VENV)/http $@
 
 $(VENV)/dev: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[dev]'
-	@touch $(VENV)/runtime $(VENV)/test $@
+	@touch $(VENV)/runtime $(VENV)/http $(VENV)/test $@

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 
 from benchmarks import servers
 from benchmarks.servers import NoServer, Server
 
-__all__ = ["Server", "postgresql_server", "redis_server"]
+__all__ = ["Server", "postgresql_server", "program", "redis_server"]
 
 
 def postgresql_server() -> AbstractContextManager[Server]:
@@ -24,6 +25,14 @@ def postgresql_server() -> AbstractContextManager[Server]:
 def redis_server() -> AbstractContextManager[Server]:
     """Run a Redis."""
     return _or_skip(servers.redis_server(install=True))
+
+
+def program(name: str, package: str | None = None) -> str:
+    """Return the path of a program from a Debian package, which by default has the same name."""
+    try:
+        return servers._program(name, package or name, Path("/usr/bin"), install=True)
+    except NoServer as error:
+        pytest.skip(str(error))
 
 
 @contextmanager
@@ -43,6 +52,11 @@ def main() -> None:
             with run(install=True):
                 print(f"{name} starts")
         except NoServer as error:
+            print(f"{name}: its tests will be skipped: {error}")
+    for name in ("chromium", "prometheus"):
+        try:
+            print(f"{program(name)} is installed")
+        except pytest.skip.Exception as error:
             print(f"{name}: its tests will be skipped: {error}")
 
 

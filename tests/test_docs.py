@@ -124,6 +124,7 @@ class Session:
         "docs/values.md",
         "docs/reminders.md",
         "docs/locks.md",
+        "docs/metrics.md",
         "docs/topics.md",
         "docs/queues.md",
         "docs/dicts.md",

@@ -18,6 +18,7 @@ import click
 import ringcast
 
 from .actors import actors
+from .dashboard import dashboard
 from .doctor import doctor
 from .drain import dissolve, drain
 from .environment import normalise_environment
@@ -53,6 +54,7 @@ cli.add_command(status)
 cli.add_command(state)
 cli.add_command(actors)
 cli.add_command(top)
+cli.add_command(dashboard)
 cli.add_command(why)
 cli.add_command(plan)
 cli.add_command(tree)
