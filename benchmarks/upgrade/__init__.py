@@ -1,0 +1,1 @@
+"""A rolling upgrade from the last release and back, with network namespaces as pods."""
