@@ -319,6 +319,10 @@ class Membership:
         """End the membership as if it had failed, so that the cluster continues without this node. Thread-safe."""
         self._call(self._fail, RuntimeError(why))
 
+    def run_if_alive(self, function: Callable[[], None]) -> None:
+        """Call `function` on the membership thread, unless the membership has failed or ended. Thread-safe."""
+        self._call(lambda: None if self._has_failed else function())
+
     def forked(self) -> None:
         """Close the descriptors inherited from the parent. Called in a forked child."""
         if self._thread is not None:

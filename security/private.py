@@ -82,8 +82,10 @@ def _is_mounted(found: os.stat_result, mode: int) -> bool:
 
     Such a mount is read-only, so its mode cannot be tightened. The exception does not apply if this process is root and
     the file is writable, because root can then fix the mode.
+
+    A systemd credential belongs to root's group. An ACL lets the service read it, which shows as mode 0440.
     """
-    is_ours = found.st_gid in (os.getegid(), *os.getgroups())
+    is_ours = found.st_gid in (0, os.getegid(), *os.getgroups())
     return found.st_uid == 0 and is_ours and not mode & 0o037 and (os.geteuid() != 0 or not mode & 0o200)
 
 

@@ -38,6 +38,7 @@ from ..logs.setup import set_up_logs
 from ..node.node import Node
 from ..run import run
 from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
+from .systemd import Systemd
 from .workers import READY, Workers
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
@@ -306,7 +307,8 @@ def _supervise(settings: Up, count: int) -> int:
     with contextlib.nullcontext() if secret is None or settings.secret is not None else secret_file(secret) as path:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}
         together = {"RINGCAST_GROUP": uuid.uuid4().hex}  # lets the workers share a store even with --alone
-        return asyncio.run(Workers(command, count, together | dict(os.environ) | given).run())
+        systemd = Systemd(os.environ)
+        return asyncio.run(Workers(command, count, together | dict(os.environ) | given, systemd).run())
 
 
 async def serve(
@@ -316,6 +318,8 @@ async def serve(
 
     Return whether the stop was requested.
     """
+    systemd = Systemd(os.environ)
+    systemd.notify("STATUS=joining the cluster")
     stop_requested = asyncio.Event()
     on_stop(stop_requested.set)
     if lifeline is not None:
@@ -323,6 +327,7 @@ async def serve(
     stopping = asyncio.create_task(stop_requested.wait())
     starting = asyncio.create_task(_start(node, supervisors))
     ending: asyncio.Task[None] | None = None
+    notifying: asyncio.Task[None] | None = None
     try:
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
@@ -332,15 +337,17 @@ async def serve(
             return True
         await starting
         ending = asyncio.create_task(_end_of(node))
+        notifying = asyncio.create_task(systemd.follow(node))
         _print_ready(node, settings)
         if lifeline is not None:
             with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
                 lifeline.send(READY)
         await asyncio.wait({ending, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        systemd.notify("STOPPING=1")
         await node.leave()
         return stop_requested.is_set() or node.was_drained
     finally:
-        for task in (stopping, ending):
+        for task in (stopping, ending, notifying):
             if task is not None:
                 task.cancel()
         if lifeline is not None:

@@ -20,6 +20,8 @@ from collections.abc import Mapping, Sequence
 
 from ringcast.logger import get_logger
 
+from .systemd import Systemd
+
 READY = b"R"
 ATTEMPTS = 3
 """Consecutive failed worker starts after which the supervisor gives up."""
@@ -33,12 +35,16 @@ STEADY = 30.0
 class Workers:
     """Keeps `count` processes of one command running."""
 
-    def __init__(self, command: Sequence[str], count: int, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd | None = None
+    ) -> None:
         """Take the command, which must accept a lifeline as its standard input, and its environment."""
         self._command = command
         self._count = count
         self._environment = environment
         self._processes: set[asyncio.subprocess.Process] = set()
+        self._systemd = systemd or Systemd({})
+        self._serving: set[asyncio.Task[bool]] = set()
         self._stopping = asyncio.Event()
         self._never_ready = 0
         self._gave_up = False
@@ -49,12 +55,14 @@ class Workers:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop)
-        await asyncio.gather(*(self._supervise() for _ in range(self._count)))
+        with self._systemd.watchdog(loop.call_soon_threadsafe):
+            await asyncio.gather(*(self._supervise() for _ in range(self._count)))
         return 1 if self._gave_up else 0
 
     def _stop(self) -> None:
         """Send SIGTERM to every worker. The first call makes them leave gracefully; a second call kills them."""
         self._stopping.set()
+        self._systemd.notify("STOPPING=1")
         for process in self._processes:
             _terminate(process)
 
@@ -98,11 +106,20 @@ class Workers:
             self._processes.discard(process)
             ready.cancel()
             await asyncio.wait({ready})
+            self._serving.discard(ready)
+            self._notify()
             return code, not ready.cancelled() and ready.result(), process.pid
 
     def _ready(self, report: asyncio.Task[bool]) -> None:
         if not report.cancelled() and report.result():
             self._never_ready = 0
+            self._serving.add(report)
+            self._notify()
+
+    def _notify(self) -> None:
+        self._systemd.notify(f"STATUS={len(self._serving)} of {self._count} workers have joined")
+        if len(self._serving) == self._count and not self._stopping.is_set():
+            self._systemd.notify("READY=1")
 
 
 def _terminate(process: asyncio.subprocess.Process) -> None:

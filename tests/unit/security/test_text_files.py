@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import struct
 import subprocess
 import sys
 import tempfile
@@ -127,3 +128,16 @@ def test_a_mounted_secret_is_as_private_as_a_mount_can_be(
     found = taken_by_a_service(mount / "secret", groups)
     assert why in found
     assert bool(why) == bool(found)
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="needs root and POSIX ACLs")
+def test_a_systemd_credential_is_accepted(mount: Path) -> None:
+    (mount / "secret").write_text(new_key(1).line())
+    # user::r--, user:SERVICE:r--, group::---, mask::r--, other::---
+    entries = [(1, 4, -1), (2, 4, SERVICE), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    try:
+        os.setxattr(mount / "secret", "system.posix_acl_access", acl)
+    except OSError as error:
+        pytest.skip(f"this file system has no ACLs: {error}")
+    assert taken_by_a_service(mount / "secret", []) == ""
