@@ -1,0 +1,51 @@
+"""The files in deploy/ pass their validators, and set only variables that exist."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+BIN = Path(sys.executable).parent
+
+
+def output_of(program: str, *arguments: str) -> str:
+    path = shutil.which(program, path=BIN) or shutil.which(program)
+    if path is None:
+        pytest.skip(f"{program} is not installed")
+    done = subprocess.run([path, *arguments], cwd=DEPLOY, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def test_kubernetes_objects_match_their_schemas() -> None:
+    assert output_of("kubernetes-validate", "--strict", "kubernetes.yaml").count("passed for") == 3
+
+
+def test_compose_file_matches_its_schema() -> None:
+    assert "ok" in output_of("check-jsonschema", "--builtin-schema=vendor.compose-spec", "compose.yaml")
+
+
+def test_hadolint_finds_nothing() -> None:
+    assert output_of("hadolint", "Containerfile") == ""
+
+
+def test_prometheus_accepts_its_configuration() -> None:
+    assert "SUCCESS" in output_of("promtool", "check", "config", "prometheus.yaml")
+
+
+def test_systemd_finds_nothing(tmp_path: Path) -> None:
+    unit = tmp_path / "ringcast@shop.service"
+    unit.write_text((DEPLOY / "ringcast@.service").read_text().replace("/opt/ringcast/bin", str(BIN)))
+    assert output_of("systemd-analyze", "verify", str(unit)) == ""
+
+
+@pytest.mark.parametrize("name", ["Containerfile", "kubernetes.yaml", "compose.yaml", "ringcast@.service"])
+def test_variables_exist(name: str) -> None:
+    known = re.findall(r"RINGCAST_\w+", (DEPLOY.parent / "docs" / "configuration.md").read_text())
+    assert set(re.findall(r"RINGCAST_\w+", (DEPLOY / name).read_text())) <= set(known)
