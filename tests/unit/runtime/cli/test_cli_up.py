@@ -140,6 +140,7 @@ class FakeNode:
 
     id, address, cluster, members = "one", "127.0.0.1:1", "shop", ()
     was_drained = False
+    http_address = None
 
     def __init__(self) -> None:
         self.may_start = asyncio.Event()
