@@ -1,0 +1,5 @@
+"""Connects logs to traces. ``NodeConfig(tracing=True)`` turns the spans on; see docs/tracing.md."""
+
+from .runtime.logs.trace_ids import add_trace
+
+__all__ = ["add_trace"]

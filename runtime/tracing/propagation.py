@@ -1,0 +1,63 @@
+"""Converts between OpenTelemetry's context and the trace field of a message.
+
+The field holds a W3C ``traceparent``, then a space and the ``baggage``, then a space and the ``tracestate``. Parts that
+do not fit are left out. Nodes without tracing copy the field into the messages that their handlers send.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import cast
+
+from opentelemetry import context as contexts
+from opentelemetry.baggage.propagation import W3CBaggagePropagator
+from opentelemetry.context import Context
+from opentelemetry.trace import get_current_span
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+from ..routing.incoming import TEXT_MAX
+
+_HEADERS = ("traceparent", "baggage", "tracestate")
+_TRACE, _BAGGAGE = TraceContextTextMapPropagator(), W3CBaggagePropagator()
+
+
+def _context_getter() -> Callable[[], Context]:
+    """Return the fastest way to read the current context. The public function costs two Python calls per message."""
+    variable = getattr(getattr(contexts, "_RUNTIME_CONTEXT", None), "_current_context", None)
+    return cast("ContextVar[Context]", variable).get if isinstance(variable, ContextVar) else contexts.get_current
+
+
+current_context = _context_getter()
+
+
+def has_span(context: Context) -> bool:
+    """Return whether a context belongs to a trace, sampled or not."""
+    return bool(context) and get_current_span(context).get_span_context().is_valid
+
+
+def is_sampled(context: Context) -> bool:
+    """Return whether the spans of a context's trace are recorded."""
+    return get_current_span(context).get_span_context().trace_flags.sampled
+
+
+def encode(context: Context) -> str:
+    """Return the trace field for a context that has a span."""
+    headers: dict[str, str] = {}
+    _TRACE.inject(headers, context)
+    if len(context) > 1:  # more than the span
+        _BAGGAGE.inject(headers, context)
+    field = headers["traceparent"]
+    for name in _HEADERS[1:]:
+        longer = f"{field} {headers.get(name, '')}"
+        field = longer if len(longer) <= TEXT_MAX else f"{field} "
+    return field.rstrip()
+
+
+def decode(field: str | None) -> Context | None:
+    """Return the context in a trace field, or None if the field only names a call chain or is malformed."""
+    if field is None or not field.startswith("00-"):
+        return None
+    headers = dict(zip(_HEADERS, field.split(" ", 2), strict=False))
+    context = _TRACE.extract(headers, Context())
+    return _BAGGAGE.extract(headers, context) if has_span(context) else None
