@@ -13,7 +13,7 @@ from ringcast.clock import monotonic
 
 from ...actors.actor import Actor
 from ...actors.messages import Message
-from ...actors.reminders import At, Every
+from ...actors.reminders import Schedule
 from ..activation.cell import Cell
 from ..activation.envelope import Envelope
 from ..durable.durable_cell import DurableCell
@@ -111,11 +111,11 @@ class TracedDurableCell(TracedCell, DurableCell):  # pyright: ignore[reportIncom
                 set_error(get_current_span(), error)
             raise
 
-    async def remind(self, name: str, when: At | Every, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Set a reminder, and keep the current context for its ticks while this activation lasts."""
         await super().remind(name, when, method, args)
         origins, known = self._tracing.reminded.setdefault(self, {}), self.reminders.known
         origins[name] = current_context()
         if len(origins) > 2 * len(known):
-            for ended in origins.keys() - known.keys():
+            for ended in [one for one in origins if one not in known]:
                 del origins[ended]

@@ -31,7 +31,7 @@ class TracingHost(Host):
         super().__init__(*parts)
         self._store = store
         self.spans = cast("TracingRouter", self.router).spans = Spans(self.node_id, self.kinds, has_keys=has_keys)
-        self.last_error = 0, Context()
+        self.last_error: tuple[int, Context] = 0, Context()
         """The id of the envelope and the context of the last traced turn that raised."""
         self.failed_in: WeakKeyDictionary[Cell, Context] = WeakKeyDictionary()
         """The context of the turn that failed an actor, until the restart."""

@@ -28,6 +28,7 @@ _TRACE_ID = slice(3, 35)
 class TracingRouter(Router):
     """The router of a node with tracing."""
 
+    is_tracing = True
     spans: Spans
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | tuple[Any]:

@@ -1,0 +1,188 @@
+"""`GatewayApp`: the ASGI app. A request is authenticated, routed, authorized, validated and sent, in that order."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, Response
+from starlette.types import Message, Receive, Scope, Send
+
+from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed
+from ringcast.logger import get_logger
+
+from ....actors.ref import display
+from ...links.authorization import ActorName
+from .access import Access
+from .docs_page import docs_page
+from .endpoints import Arguments, Endpoint
+from .events import send_events
+from .invocation import Backend, Invocation
+from .openapi import describe
+from .problems import INTERNAL, Errors, Problem, check_errors, problem_of
+
+
+class GatewayApp:
+    """Serves exposed handlers as ``/Class/key/method``. It must run on the event loop of its node or client.
+
+    Attributes:
+        is_closing: Set it when the server shuts down, to end the open event streams.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        endpoints: dict[tuple[str, str], Endpoint],
+        access: Access,
+        errors: Errors,
+        max_body: int,
+    ) -> None:
+        """See `ringcast.http.gateway`."""
+        check_errors(errors)
+        if type(max_body) is not int or max_body < 1:
+            raise ConfigError(f"max_body={max_body!r}: it takes a number of bytes, at least 1")
+        self.backend, self.endpoints, self.access = backend, endpoints, access
+        self.errors, self.max_body = errors, max_body
+        self.document = describe(list(endpoints.values()), errors)
+        self.is_closing = False
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one ASGI connection."""
+        if scope["type"] == "http":
+            await _Exchange(self, scope, receive, send).serve()
+        elif scope["type"] == "websocket":
+            await send({"type": "websocket.close"})
+        else:  # the application starts and stops the node
+            for _ in ("startup", "shutdown"):
+                await send({"type": f"{(await receive())['type']}.complete"})
+
+
+class _Exchange:
+    """One request and its response."""
+
+    def __init__(self, app: GatewayApp, scope: Scope, receive: Receive, send: Send) -> None:
+        self._app, self._scope, self._receive, self._send = app, scope, receive, send
+        self._headers = _headers_of(scope)
+        self._request = Request(scope, _limited(receive, app.max_body))
+        self._user: str | None = None
+        self._invocation: Invocation | None = None
+
+    async def serve(self) -> None:
+        try:
+            response = await self._respond()
+        except ClientDisconnect:
+            return
+        except Exception as error:
+            response = self._explain(error).response()
+        if response is not None:
+            await response(self._scope, self._receive, self._send)
+
+    async def _respond(self) -> Response | None:
+        """Return the response, or None after sending a stream."""
+        app, request = self._app, self._request
+        who, user = await app.access.identify(request, self._headers)
+        self._user = user
+        app.access.admitted(request, user)
+        root = self._scope.get("root_path", "").rstrip("/")
+        path = self._scope["path"].removeprefix(f"{root}/").removeprefix("/")
+        if path in ("openapi.json", "docs"):
+            self._require_method(("GET", "HEAD"))
+            document = {**app.document, "servers": [{"url": root or "/"}]}
+            return docs_page(document) if path == "docs" else JSONResponse(document)
+        class_name, _, rest = path.partition("/")
+        key, _, method = rest.rpartition("/")  # a key may contain slashes
+        if not key or (endpoint := app.endpoints.get((class_name, method))) is None:
+            raise Problem(404, f"There is no such handler. Paths are /Class/key/method; {root}/docs lists them.")
+        self._require_method(endpoint.methods)
+        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key))
+        await app.access.authorize(who, actor, method)
+        invocation = Invocation(endpoint, actor.key, await self._arguments(endpoint), user, self._headers)
+        self._invocation = invocation
+        encode = partial(_encode, endpoint)
+        if endpoint.message.streams:
+            items, recheck = app.backend.stream(invocation), partial(self._recheck, who, actor, invocation)
+            await send_events(items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain)
+            return None
+        result = await app.backend.call(invocation)
+        if invocation.is_told:
+            return Response(None, 202, {"Preference-Applied": "respond-async"})
+        return Response(None, 204) if result is None else Response(encode(result), media_type="application/json")
+
+    def _require_method(self, methods: tuple[str, ...]) -> None:
+        if self._scope["method"] not in methods:
+            raise Problem(405, f"Use {' or '.join(methods)} for this path.", headers={"Allow": ", ".join(methods)})
+
+    async def _arguments(self, endpoint: Endpoint) -> Arguments:
+        query = self._scope.get("query_string", b"")
+        if self._scope["method"] == "GET":
+            return endpoint.arguments_from_query(query)
+        if query:  # ignoring it would silently run the handler with its defaults
+            raise Problem(422, "A POST takes its arguments as a JSON object in the body, not in the query.")
+        return endpoint.arguments_from_body(await self._request.body())
+
+    async def _recheck(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
+        """Raise if an open stream must end."""
+        if self._app.is_closing:
+            raise Problem(503, "The gateway is shutting down. Open the stream again.", MAYBE_EXECUTED)
+        try:
+            await self._app.access.authorize(who, actor, invocation.message.name)
+            self._app.backend.check(invocation)
+        except (Problem, NotAllowed) as refusal:
+            refusal.certainty = MAYBE_EXECUTED
+            raise
+
+    def _explain(self, error: Exception) -> Problem:
+        """Return the problem for an error. Audit it if it is a refusal, and log it if its cause is withheld."""
+        app, invocation = self._app, self._invocation
+        if isinstance(error, Problem):
+            problem = error
+        elif invocation is not None:
+            message = invocation.message
+            problem = problem_of(error, display(message.class_name, invocation.key), message.name, app.errors)
+        elif isinstance(error, HTTPException):  # from a hook
+            problem = Problem(error.status_code, str(error.detail), headers=error.headers)
+        else:
+            problem = Problem(403, str(error)) if isinstance(error, NotAllowed) else Problem(500, INTERNAL)
+        if problem.status in (401, 403) or self._user is None:
+            app.access.refused(self._request, self._user, problem.detail)
+        if problem.status >= 500:
+            log = get_logger("ringcast").bind(node=app.backend.name(), path=self._scope["path"], status=problem.status)
+            if problem.detail == INTERNAL:
+                log.error("an HTTP call failed", exc_info=error)
+            else:
+                log.debug("an HTTP call got no reply", error=str(error))
+        return problem
+
+
+def _encode(endpoint: Endpoint, value: Any) -> bytes:
+    try:
+        return endpoint.encode(value)
+    except Exception as error:  # pydantic's `ValueError` must not match the application's `errors`
+        raise Problem(500, INTERNAL, EXECUTED) from error
+
+
+def _headers_of(scope: Scope) -> Mapping[str, str]:
+    """Return the headers by name, with repeated ones joined."""
+    headers: dict[str, str] = {}
+    for raw_name, raw_value in scope["headers"]:
+        name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    return headers
+
+
+def _limited(receive: Receive, max_body: int) -> Receive:
+    """Return a `receive` that raises a 413 `Problem` once the body exceeds `max_body` bytes."""
+    size = 0
+
+    async def limited() -> Message:
+        nonlocal size
+        message = await receive()
+        size += len(message.get("body", b""))
+        if size > max_body:
+            raise Problem(413, f"The body may have at most {max_body} bytes.")
+        return message
+
+    return limited

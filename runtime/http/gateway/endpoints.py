@@ -1,0 +1,185 @@
+"""Reads the type hints of exposed handlers, to validate their keys and arguments and to encode their results."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, NotRequired, cast, get_args, get_type_hints
+from urllib.parse import parse_qs
+
+import typing_extensions
+from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
+from pydantic_core import from_json
+
+from ringcast.errors import ConfigError
+
+from ....actors.actor import Actor, ActorType, actor_type
+from ....actors.keys import plain_key
+from ....actors.messages import Message
+from ....actors.signatures import signature
+from ....discovery.partitions.ring import check_key
+from ...clients.call_frame import KEY_MAX
+from ...links.authorization import short_name
+from .problems import Problem
+
+Schema = dict[str, Any]
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+_JSON = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", allow_inf_nan=False)
+_ERRORS_SHOWN = 10
+
+
+class Endpoint:
+    """One exposed handler.
+
+    Attributes:
+        key, arguments, result: Pydantic's adapters. For a stream, `result` describes one item.
+        methods: The HTTP methods that call the handler.
+        json_parameters: The parameters whose value in a query is JSON text, because it has a structure.
+    """
+
+    def __init__(self, actor: ActorType, message: Message, key_type: Any) -> None:
+        """Read the handler's signature. Raise whatever `typing` or pydantic raise for unusable hints."""
+        assert message.function is not None
+        self.cls, self.message, self.class_name = actor.cls, message, short_name(actor.name)
+        self.methods = ("GET", "POST") if message.options.read_only else ("POST",)
+        self.description = inspect.getdoc(message.function) or ""
+        self.parameters = list(signature(message.function).parameters.values())[1:]
+        hints = get_type_hints(message.function, include_extras=True)
+        fields: dict[str, Any] = {}
+        for parameter in self.parameters:
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+                raise TypeError(f"arguments are passed by name, so {parameter} cannot be filled")
+            hint = hints.get(parameter.name, Any)
+            fields[parameter.name] = hint if parameter.default is parameter.empty else cast(Any, NotRequired)[hint]
+        body = cast(Any, typing_extensions).TypedDict(f"{self.class_name}_{message.name}", fields)
+        body.__pydantic_config__ = {**_JSON, "extra": "forbid"}
+        returned = hints.get("return", Any)
+        self.result = _adapter(next(iter(get_args(returned)), Any) if message.streams else returned)
+        self.key, self.arguments = _adapter(key_type), TypeAdapter[dict[str, Any]](body)
+        result, key = self.result.json_schema(mode="serialization"), self.key.json_schema()
+        self.result_types = {one.get("type") for one in _alternatives(result, result)}
+        self.has_json_key = _is_structured(key, key)
+        self.json_parameters: set[str] = set()
+        self._repeated: set[str] = set()
+        self._numbers: set[str] = set()
+        whole = self.arguments.json_schema()
+        for name, schema in whole["properties"].items():
+            self._choose_query_form(name, schema, whole)
+
+    def _choose_query_form(self, name: str, schema: Schema, whole: Schema) -> None:
+        first, *others = [one for one in _alternatives(schema, whole) if one.get("type") != "null"] or [schema]
+        if not others and "items" in first and not _is_structured(first["items"], whole):
+            self._repeated.add(name)
+            schema = first["items"]
+        if _is_structured(schema, whole):
+            self.json_parameters.add(name)
+        elif {one.get("type") for one in _alternatives(schema, whole)} <= {"integer", "number", "boolean", "null"}:
+            self._numbers.add(name)
+
+    def key_from(self, text: str) -> Any:
+        """Return the actor's key from its place in the path, or raise a 422 `Problem`."""
+        try:
+            if len(text.encode()) > KEY_MAX:
+                raise ValueError(f"it has more than {KEY_MAX} bytes")
+            key = plain_key(self.key.validate_json(text) if self.has_json_key else self.key.validate_python(text))
+            check_key(key)
+        except ValidationError as error:
+            raise _invalid(error, "key") from None
+        except (TypeError, ValueError) as error:
+            raise Problem(422, f"key: {error}") from None
+        return key
+
+    def arguments_from_query(self, query: bytes) -> Arguments:
+        """Return the arguments in a query string, or raise a 422 `Problem`."""
+        given: dict[str, Any] = {}
+        for name, texts in parse_qs(query.decode(errors="replace"), keep_blank_values=True).items():
+            values = [_parsed(text) for text in texts] if name in self.json_parameters | self._numbers else texts
+            given[name] = values if name in self._repeated or len(values) > 1 else values[0]
+        return self.arguments_from_body(json.dumps(given).encode())
+
+    def arguments_from_body(self, body: bytes) -> Arguments:
+        """Return the arguments in a JSON object, or raise a 422 `Problem`. The handler applies its own defaults."""
+        try:
+            kwargs = self.arguments.validate_json(body or b"{}")
+        except ValidationError as error:
+            raise _invalid(error, "body") from None
+        args: list[Any] = []
+        for parameter in self.parameters:  # a call without keywords takes the faster path
+            is_given = parameter.kind is parameter.POSITIONAL_OR_KEYWORD and parameter.name in kwargs
+            if not is_given and parameter.kind is not parameter.POSITIONAL_ONLY:
+                break
+            args.append(kwargs.pop(parameter.name, parameter.default))
+        return tuple(args), kwargs
+
+    def encode(self, value: Any) -> bytes:
+        """Return a result or a stream item as one line of JSON."""
+        return self.result.dump_json(value, by_alias=True, warnings=False)
+
+
+def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], Any]) -> dict[tuple[str, str], Endpoint]:
+    """Return the endpoints by the short class name and the method.
+
+    Raises:
+        ConfigError: If a class or a handler cannot be served. The error names it.
+    """
+    try:
+        actors = [actor_type(cls) for cls in dict.fromkeys(classes)]
+    except TypeError as error:
+        raise ConfigError(f"the gateway takes a list of actor classes: {error}") from None
+    for cls in keys.keys() - {actor.cls for actor in actors}:
+        raise ConfigError(f"keys= names {cls!r}, which is not among the gateway's classes")
+    endpoints: dict[tuple[str, str], Endpoint] = {}
+    named: dict[str, ActorType] = {}
+    for actor in actors:
+        name = short_name(actor.name)
+        if named.setdefault(name, actor) is not actor:
+            raise ConfigError(f"{named[name].name} and {actor.name} would share the path /{name}: use two gateways")
+        if actor.required:
+            raise ConfigError(f"{actor.name} cannot be called by a key, because its constructor needs arguments")
+        for message in (message for message in actor.messages.values() if message.is_exposed):
+            try:
+                endpoints[name, message.name] = Endpoint(actor, message, keys.get(actor.cls, str))
+            except Exception as error:
+                why = str(error).partition("\n")[0].partition(". Set ")[0]
+                raise ConfigError(
+                    f"{actor.name}.{message.name} cannot be served over HTTP: {why}. Change its signature, or close "
+                    f"it with @handler(expose=False)"
+                ) from error
+    if not endpoints:
+        raise ConfigError("the gateway has nothing to serve: open a class or a handler with expose=True")
+    return endpoints
+
+
+def _adapter(hint: Any) -> TypeAdapter[Any]:
+    try:
+        return TypeAdapter[Any](hint, config=_JSON)
+    except PydanticUserError:  # a class takes a configuration only from a type around it
+        return TypeAdapter[Any](cast(Any, typing_extensions).NewType("Result", hint), config=_JSON)
+
+
+def _alternatives(schema: Schema, whole: Schema) -> list[Schema]:
+    """Return the members of a union, with references resolved."""
+    if "$ref" in schema:
+        return _alternatives(whole["$defs"][schema["$ref"].rpartition("/")[2]], whole)
+    members: list[Schema] = schema.get("anyOf") or schema.get("oneOf") or []
+    return [one for member in members for one in _alternatives(member, whole)] or [schema]
+
+
+def _is_structured(schema: Schema, whole: Schema) -> bool:
+    return any(one.get("type") in ("array", "object") for one in _alternatives(schema, whole))
+
+
+def _parsed(text: str) -> Any:
+    """Return the value of JSON text. Other text is left for pydantic to convert or report."""
+    with contextlib.suppress(ValueError):
+        return from_json(text)
+    return text
+
+
+def _invalid(error: ValidationError, whole: str) -> Problem:
+    found = error.errors(include_url=False, include_context=False, include_input=False)[:_ERRORS_SHOWN]
+    lines = [f"{'.'.join(map(str, one['loc']))[:200] or whole}: {one['msg'][:500]}" for one in found]
+    return Problem(422, "; ".join(lines), name="WrongArguments")

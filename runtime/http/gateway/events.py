@@ -1,0 +1,72 @@
+"""Sends a streamed reply as server-sent events."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from starlette.types import Receive, Send
+
+from .invocation import Items
+from .problems import Problem
+
+RECHECK = 1.0
+"""Seconds between two checks that the reader is still authorized."""
+KEEP_ALIVE = 15.0
+"""Seconds between the comments that keep proxies from closing a quiet stream."""
+
+_HEADERS = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no")]
+
+
+async def send_events(
+    items: Items,
+    receive: Receive,
+    send: Send,
+    *,
+    encode: Callable[[Any], bytes],
+    recheck: Callable[[], Awaitable[None]],
+    explain: Callable[[Exception], Problem],
+) -> None:
+    """Send one event per item, then ``end`` or ``error``. Close `items` when the reader leaves or `recheck` raises.
+
+    An item is taken only after the server has accepted the previous one, so a slow reader slows its own stream.
+    """
+    writing = asyncio.Lock()
+
+    async def write(data: bytes, *, is_last: bool = False) -> None:
+        async with writing:
+            with contextlib.suppress(OSError):  # the reader has left, which `until_disconnected` notices
+                await send({"type": "http.response.body", "body": data + b"\n\n", "more_body": not is_last})
+
+    async def forward() -> None:
+        with contextlib.suppress(StopAsyncIteration):
+            while True:
+                await write(b"data: " + encode(await anext(items)))
+
+    async def until_disconnected() -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+
+    tasks: list[asyncio.Task[None]] = []
+    try:
+        await send({"type": "http.response.start", "status": 200, "headers": list(_HEADERS)})
+        jobs = until_disconnected(), forward(), _every(RECHECK, recheck), _every(KEEP_ALIVE, lambda: write(b":"))
+        tasks = [asyncio.create_task(job) for job in jobs]
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await items.aclose()
+        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+    if tasks[0] not in done:
+        error = next((outcome for outcome in outcomes if isinstance(outcome, Exception)), None)
+        last = b"end\ndata: null" if error is None else b"error\ndata: " + explain(error).body()
+        await write(b"event: " + last, is_last=True)
+
+
+async def _every(seconds: float, action: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        await asyncio.sleep(seconds)
+        await action()

@@ -1,0 +1,25 @@
+"""The types of the gateway's hooks. This module can be imported without the ``gateway`` extra."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from ...links.authorization import ActorName
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+
+Authenticate = Callable[["Request"], object]
+AuthorizeUser = Callable[[Any, ActorName, str], bool | str | Awaitable[bool | str]]
+
+
+class Default(enum.Enum):
+    """Tells an omitted `authenticate` from an explicit None."""
+
+    LOOPBACK_ONLY = enum.auto()
+
+
+LOOPBACK_ONLY = Default.LOOPBACK_ONLY
+MAX_BODY = 1 << 20

@@ -1,0 +1,78 @@
+"""`Invocation`: a validated request, and the interface through which the gateway sends it."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+from ....actors.messages import TIMEOUT_MAX
+from .endpoints import Arguments, Endpoint
+from .problems import Problem
+
+
+class Invocation:
+    """One call of one user, with the options from the request's headers."""
+
+    def __init__(
+        self, endpoint: Endpoint, key: Any, arguments: Arguments, user: str, headers: Mapping[str, str]
+    ) -> None:
+        """Read the headers, or raise a 400 or 406 `Problem`."""
+        self.cls, self.message, self.key, self.user = endpoint.cls, endpoint.message, key, user
+        self.args, self.kwargs = arguments
+        self.traceparent = headers.get("traceparent", "").partition(" ")[0]
+        self.is_told = False
+        self.timeout: float | None = None
+        self.idempotency_key: str | None = None
+        if "prefer" in headers:
+            self._read_preferences(headers["prefer"])
+        if once := headers.get("idempotency-key"):
+            # Scoped by user, so that nobody can fetch another user's stored reply.
+            self.idempotency_key = f"http {hashlib.sha256(ascii((user, once)).encode()).hexdigest()}"
+        if bool(once) + self.is_told + self.message.streams > 1:
+            raise Problem(400, "Idempotency-Key, `Prefer: respond-async` and a streaming handler exclude each other.")
+        accept = headers.get("accept", "*/*").lower()
+        if self.message.streams and not any(one in accept for one in ("text/event-stream", "text/*", "*/*")):
+            raise Problem(406, "This handler streams its reply: send Accept: text/event-stream.")
+        if accept == "text/event-stream" and not self.message.streams:
+            raise Problem(406, "This handler does not stream its reply: send Accept: application/json.")
+
+    def _read_preferences(self, header: str) -> None:
+        """Apply a ``Prefer`` header (RFC 7240). Unknown preferences are ignored."""
+        for preference in header.lower().split(","):
+            name, _, value = (part.strip(' \t"') for part in preference.partition(";")[0].partition("="))
+            if name == "respond-async":
+                self.is_told = True
+            elif name == "wait" and self.timeout is None:
+                if not re.fullmatch(r"[0-9]*\.?[0-9]+", value[:30]) or len(value) > 30 or not float(value):
+                    raise Problem(400, "`Prefer: wait=` takes a number of seconds greater than 0.")
+                self.timeout = min(float(value), TIMEOUT_MAX)
+
+
+class Items(Protocol):
+    """An open stream."""
+
+    async def __anext__(self) -> Any:
+        """Return the next item."""
+
+    async def aclose(self) -> None:
+        """Close the stream."""
+
+
+class Backend(Protocol):
+    """Sends invocations to the cluster."""
+
+    def name(self) -> str:
+        """Return the name of this process in logs."""
+        ...
+
+    def check(self, invocation: Invocation) -> None:
+        """Raise `NotAllowed` if the node's own rules forbid the call."""
+
+    async def call(self, invocation: Invocation) -> Any:
+        """Return the reply to an ask, or None once a tell has been accepted."""
+
+    def stream(self, invocation: Invocation) -> Items:
+        """Open a streamed reply."""
+        ...

@@ -1,0 +1,157 @@
+"""`NodeBackend`: makes the gateway's calls from a member, as that member makes them for a connected client.
+
+The owner therefore checks exposure, decodes no pickle, shows the user as ``context.caller``, and does not let a failed
+tell restart the actor. See `links.sealed_calls`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, CodecError, MailboxFull, WrongArguments
+
+from ....actors.ref import ActorRef
+from ....security.identity import CLIENT, Identity
+from ...clients.gateway import Gateway
+from ...codec.decoded_size import PART, weigh_slowly
+from ...config import NodeConfig
+from ...links.calls import SCALARS, Parcel
+from ...links.sealed_calls import PASSING, packed_caller
+from ...routing.streams import StreamReader
+from ...transport.frames import FOR_CLIENT
+from .invocation import Invocation, Items
+from .problems import Problem
+from .user_call import UserCall
+
+if TYPE_CHECKING:
+    from ...tracing.router import TracingRouter
+
+SIGNER = "http"
+"""`Identity.signed_by` of a user. It tells a user from a client whose credential has the same name."""
+
+
+class NodeBackend:
+    """A `Backend` on a member."""
+
+    def __init__(self, parts: Callable[[], Gateway]) -> None:
+        """Take a getter for the node's client gateway, which is new in each run of the node."""
+        self._parts = parts
+        self._calls = self._bytes = 0
+
+    def name(self) -> str:
+        """See `Backend.name`."""
+        return self._parts().trust.node_id
+
+    def check(self, invocation: Invocation) -> None:
+        """See `Backend.check`."""
+        self._authorized(self._parts(), invocation)
+
+    async def call(self, invocation: Invocation) -> Any:
+        """See `Backend.call`."""
+        parts = self._parts()
+        call, limit = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
+        try:
+            if invocation.is_told and not call.receipt.done():
+                await parts.router.deadlines.accepted(call.receipt, call.route, call.message, limit)
+            if not invocation.is_told or not call.receipt.is_accepted:
+                return await call
+        except asyncio.CancelledError:
+            parts.router.abandon(call.number)
+            raise
+        call.add_done_callback(partial(_record_loss, parts))
+        return None
+
+    def stream(self, invocation: Invocation) -> Items:
+        """See `Backend.stream`."""
+        parts = self._parts()
+        ref = parts.host.kinds.ref(invocation.cls, invocation.key)
+        reader = StreamReader(parts.router, ref, invocation.message, (), {})
+        call, reader.limit = self._send(parts, invocation, ref, reader)
+        reader._number = call.number  # the request is sent, so the reader must not send its own
+        return reader
+
+    def _send(
+        self, parts: Gateway, invocation: Invocation, ref: ActorRef, stream: StreamReader | None
+    ) -> tuple[UserCall, float]:
+        """Send a call, and return it with its time limit."""
+        router, message, is_told = parts.router, invocation.message, invocation.is_told
+        caller = self._authorized(parts, invocation)
+        if self._calls >= parts.config.client_calls or self._bytes >= parts.config.in_flight_bytes:
+            raise MailboxFull("the HTTP gateway has too many calls in progress", certainty=NOT_SENT)
+        route = router.aim(ref, message)
+        parts.route_used(route)
+        sealed = _sealed(parts, invocation)
+        limit = invocation.timeout or message.options.timeout or router.ask_timeout
+        call = UserCall(router, parts.codec)
+        call.route, call.message, call.link, call.stream = route, message, route.link, stream
+        call.deadline = math.inf if is_told or stream is not None else monotonic() + limit
+        router.calls[call.number] = call
+        self._count(1, len(sealed))
+        call.add_done_callback(partial(self._count, -1, -len(sealed)))
+        trace = _start_span(cast("TracingRouter", router), call, invocation) if router.is_tracing else None
+        ttl = None if is_told and invocation.timeout is None else int(limit * 1000) or 1
+        meta = [sealed, packed_caller(caller), is_told, trace, None, 0, invocation.idempotency_key]
+        names = message.class_name, message.name
+        head = [FOR_CLIENT, call.number, *names, route.key, ttl, router.routes.view_number, meta]
+        if route.link is None:
+            parts.incoming.for_client(None, head)
+        else:
+            number, taken = (0, call.receipt) if is_told else (call.number, None)  # routes confirm unnumbered parcels
+            call.parcel = parcel = Parcel(PASSING, number, *parts.codec.pack_parts(head), taken)
+            parcel.limit = limit
+            router.routes.send(route, parcel)
+        router.deadlines.watch()
+        return call, limit
+
+    def _authorized(self, parts: Gateway, invocation: Invocation) -> Identity:
+        caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, SIGNER)
+        parts.guard.check(caller, invocation.message.class_name, invocation.key, invocation.message.name)
+        return caller
+
+    def _count(self, calls: int, size: int, _: object = None) -> None:
+        self._calls += calls
+        self._bytes += size
+
+
+def _sealed(parts: Gateway, invocation: Invocation) -> bytes:
+    """Pack the arguments. Raise `WrongArguments` if they exceed the bounds within which the owner decodes them."""
+    try:
+        sealed = parts.seals.seal([list(invocation.args), invocation.kwargs])
+        if not SCALARS.issuperset(map(type, (*invocation.args, *invocation.kwargs.values()))):
+            _check_values(sealed, parts.config)
+            parts.seals.arguments(sealed)
+    except CodecError as error:
+        raise WrongArguments(f"the arguments cannot be sent: {error}", certainty=NOT_SENT) from None
+    return sealed
+
+
+def _check_values(sealed: bytes, config: NodeConfig) -> None:
+    """Refuse arguments whose decoding would block the owner's event loop for longer than a client's may."""
+    for steps, _ in enumerate(weigh_slowly(sealed, config.client_decoded_bytes), 1):
+        if steps * PART > config.client_max_values:
+            limit = f"NodeConfig(client_max_values={config.client_max_values})"
+            raise Problem(413, f"The arguments have more values than {limit} allows. Send less at once.")
+
+
+def _start_span(router: TracingRouter, call: UserCall, invocation: Invocation) -> str | None:
+    """Trace a call under the current span or the request's ``traceparent``; return the message's trace field."""
+    from ...tracing.propagation import decode
+
+    parent = decode(invocation.traceparent)
+    if (span := router.spans.call(call.route, call.message, is_told=invocation.is_told, parent=parent)) is None:
+        return None
+    if invocation.is_told:
+        call.receipt.add_done_callback(lambda receipt: span.end_with(call if call.done() else receipt))
+    else:
+        call.add_done_callback(span.end_with)
+    return span.field
+
+
+def _record_loss(parts: Gateway, told: UserCall) -> None:
+    if not told.cancelled() and (error := told.exception()) is not None:
+        parts.host.dead.add(told.route.name, told.message.name, f"{type(error).__name__}: {error}")

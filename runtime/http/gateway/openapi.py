@@ -1,0 +1,142 @@
+"""Describes the gateway's endpoints as an OpenAPI 3.1 document."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import json
+from typing import Any, Literal
+
+from pydantic import TypeAdapter
+from pydantic.json_schema import GenerateJsonSchema
+from pydantic_core import to_json
+
+from ringcast.errors import Certainty
+from ringcast.version import __version__
+
+from .endpoints import Endpoint, Schema
+from .problems import MEDIA_TYPE, Errors
+
+_SCHEMAS = "#/components/schemas/"
+_TEXT = {"type": "string"}
+_PROBLEM = {
+    "type": _TEXT,
+    "title": _TEXT,
+    "status": {"type": "integer"},
+    "detail": _TEXT,
+    "certainty": {**_TEXT, "enum": [one.name for one in Certainty], "description": "NOT_SENT is safe to retry."},
+}
+_FAILURES = {
+    401: "The request has no valid credentials",
+    403: "The call is not allowed",
+    422: "The key or the arguments are wrong",
+    502: "A node was lost; the call may have had effects",
+    503: "The call was not made; try again",
+    504: "The time limit is over",
+}
+
+
+class _Schemas(GenerateJsonSchema):
+    def bytes_schema(self, schema: object) -> Schema:
+        """Describe bytes as text. Client generators take pydantic's format ``binary`` for a file."""
+        return dict(_TEXT)
+
+
+def describe(endpoints: list[Endpoint], errors: Errors) -> Schema:
+    """Return the document, without its ``servers``."""
+    inputs: list[tuple[tuple[Endpoint, str], Literal["validation", "serialization"], TypeAdapter[Any]]] = []
+    for one in endpoints:
+        inputs.append(((one, "key"), "validation", one.key))
+        inputs.append(((one, "body"), "validation", one.arguments))
+        inputs.append(((one, "result"), "serialization", one.result))
+    found, shared = TypeAdapter.json_schemas(inputs, ref_template=_SCHEMAS + "{model}", schema_generator=_Schemas)
+    schemas = {name: schema for (name, _), schema in found.items()}
+    named: Schema = shared["$defs"]
+    for name, schema in named.items():
+        schema["title"] = name  # client generators name classes by their titles, which pydantic may repeat
+    named["ringcast.Problem"] = {"type": "object", "properties": _PROBLEM, "required": list(_PROBLEM)}
+    failures = _failures(errors)
+    paths: Schema = {}
+    for one in endpoints:
+        body = named[schemas[one, "body"]["$ref"].removeprefix(_SCHEMAS)]
+        _add_defaults(one, body)
+        key = _parameter("key", "path", schemas[one, "key"], is_required=True, is_json=one.has_json_key)
+        post: Schema = {
+            "operationId": f"{one.class_name}_{one.message.name}",
+            "tags": [one.class_name],
+            "summary": one.description.partition("\n")[0] or one.message.name,
+            "description": one.description,
+            "parameters": [key, *_header_parameters(one)],
+            "responses": _successes(one, schemas[one, "result"]) | failures,
+        }
+        operations = paths[f"/{one.class_name}/{{key}}/{one.message.name}"] = dict[str, Schema]()
+        if "GET" in one.methods:
+            operations["get"] = {**post, "parameters": [*post["parameters"], *_query_parameters(one, body)]}
+            post["operationId"] += ".post"
+        if one.parameters:
+            post["requestBody"] = {"required": "required" in body, "content": _json(schemas[one, "body"])}
+        operations["post"] = post
+    classes = {one.class_name: inspect.cleandoc(one.cls.__doc__ or "") for one in endpoints}
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "Actors", "version": __version__},
+        "tags": [{"name": name, "description": text} for name, text in classes.items()],
+        "paths": paths,
+        "components": {"schemas": named},
+    }
+
+
+def _add_defaults(endpoint: Endpoint, body: Schema) -> None:
+    for parameter in endpoint.parameters:
+        if parameter.default is not parameter.empty:
+            with contextlib.suppress(ValueError):  # a sentinel has no JSON form
+                default = json.loads(to_json(parameter.default, bytes_mode="base64", inf_nan_mode="null"))
+                if default is not None:
+                    body["properties"][parameter.name]["default"] = default
+
+
+def _json(schema: Schema) -> Schema:
+    return {"application/json": {"schema": schema}}
+
+
+def _parameter(name: str, place: str, schema: Schema, *, is_required: bool, is_json: bool) -> Schema:
+    form = {"content": _json(schema)} if is_json else {"schema": schema}
+    return {"name": name, "in": place, "required": is_required, **form}
+
+
+def _query_parameters(endpoint: Endpoint, body: Schema) -> list[Schema]:
+    required = body.get("required", ())
+    return [
+        _parameter(name, "query", schema, is_required=name in required, is_json=name in endpoint.json_parameters)
+        for name, schema in body["properties"].items()
+    ]
+
+
+def _header_parameters(endpoint: Endpoint) -> list[Schema]:
+    headers = {"Prefer": "`wait=SECONDS` sets the time limit."}
+    if not endpoint.message.streams:
+        headers["Prefer"] += " `respond-async` does not wait for the handler."
+        headers["Idempotency-Key"] = "A retry with the same key gets the first reply."
+    return [{"name": name, "in": "header", "description": text, "schema": _TEXT} for name, text in headers.items()]
+
+
+def _successes(endpoint: Endpoint, result: Schema) -> Schema:
+    if endpoint.message.streams:
+        events = {"text/event-stream": {"schema": _TEXT, "x-itemSchema": result}}
+        return {"200": {"description": "One event per item, then `end` or `error`", "content": events}}
+    responses: Schema = {}
+    if endpoint.result_types != {"null"}:
+        responses["200"] = {"description": "The result", "content": _json(result)}
+    responses["202"] = {"description": "Accepted, with `Prefer: respond-async`"}
+    if endpoint.result_types & {"null", None}:
+        responses["204"] = {"description": "The handler returned None"}
+    return responses
+
+
+def _failures(errors: Errors) -> Schema:
+    texts = dict(_FAILURES)
+    for cls, status in errors.items():
+        texts[status] = f"{texts[status]}, or {cls.__name__}" if status in texts else cls.__name__
+    content = {MEDIA_TYPE: {"schema": {"$ref": f"{_SCHEMAS}ringcast.Problem"}}}
+    rows = [*sorted(texts.items()), ("default", "Another error")]
+    return {str(status): {"description": text, "content": content} for status, text in rows}

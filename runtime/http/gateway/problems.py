@@ -1,0 +1,115 @@
+"""Turns errors into HTTP problem documents (RFC 9457)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from http.client import responses
+
+from starlette.responses import Response
+
+from ringcast.errors import (
+    EXECUTED,
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    CallError,
+    CallTimeout,
+    Certainty,
+    ConfigError,
+    MailboxFull,
+    NodeStopped,
+    NotAllowed,
+    RemoteError,
+    RingcastError,
+    StoreError,
+    Unreachable,
+    WrongArguments,
+)
+
+from ....actors.naming import wire_name
+
+MEDIA_TYPE = "application/problem+json"
+INTERNAL = "The call failed. The gateway's log has the error."
+
+Errors = Mapping[type[Exception], int]
+
+
+class Problem(Exception):
+    """An error response."""
+
+    def __init__(
+        self,
+        status: int,
+        detail: str,
+        certainty: Certainty = NOT_SENT,
+        *,
+        name: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        """Describe the problem. `name` is the exception's class, if the caller may know it."""
+        super().__init__(detail)
+        self.status, self.detail, self.certainty, self.name = status, detail, certainty, name
+        self.headers = {**({"Retry-After": "1"} if status == 503 else {}), **(headers or {})}
+
+    def body(self) -> bytes:
+        """Return the document as one line of JSON."""
+        document = {
+            "type": "about:blank" if self.name is None else f"urn:ringcast:error:{self.name}",
+            "title": responses.get(self.status, "Error"),
+            "status": self.status,
+            "detail": self.detail,
+            "certainty": self.certainty.name,
+        }
+        return json.dumps(document).encode()
+
+    def response(self) -> Response:
+        """Return the response."""
+        return Response(self.body(), self.status, self.headers, MEDIA_TYPE)
+
+
+def check_errors(errors: Errors) -> None:
+    """Raise `ConfigError` unless `errors` maps exception classes to error statuses."""
+    for cls, status in errors.items():
+        if not (isinstance(cls, type) and Exception in cls.__mro__ and isinstance(status, int) and 400 <= status < 600):
+            raise ConfigError(f"errors={{{cls!r}: {status!r}}}: it maps exception classes to statuses from 400 to 599")
+
+
+def problem_of(error: Exception, actor: str, method: str, errors: Errors) -> Problem:
+    """Return the problem for a failed call to `actor`. Ringcast's own texts name nodes, so they are not passed on."""
+    certainty = _certainty(error, actor, method)
+    if isinstance(error, RemoteError):
+        for cls, status in errors.items():
+            if wire_name(cls) == error.type_name:
+                return Problem(status, error.message, certainty, name=cls.__name__)
+    for base in type(error).__mro__:
+        if base is RingcastError and base not in errors:
+            break  # a `CallTimeout` is also a `TimeoutError`, but not the application's
+        if base in errors:
+            return Problem(errors[base], str(error), certainty, name=base.__name__)
+    is_unsent = certainty is NOT_SENT
+    match error:
+        case NotAllowed():
+            status, detail = 403, str(error)
+        case WrongArguments() if is_unsent:
+            status, detail = 422, error.args[0]
+        case CallTimeout():
+            status, detail = 504, "The call did not finish within its time limit. `Prefer: wait=SECONDS` sets it."
+        case MailboxFull() if is_unsent:
+            status, detail = 503, "The actor is overloaded. The call was not made; try again."
+        case Unreachable() | NodeStopped() if is_unsent:
+            status, detail = 503, "No node can run the actor now. The call was not made; try again."
+        case MailboxFull() | Unreachable() | NodeStopped():
+            status, detail = 502, "The actor, or one that it called, became unavailable. The call may have had effects."
+        case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
+            status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
+        case _:
+            return Problem(500, INTERNAL, certainty)
+    return Problem(status, detail, certainty, name=type(error).__name__)
+
+
+def _certainty(error: Exception, actor: str, method: str) -> Certainty:
+    """Return whether the requested handler ran. It did if the error is about a call that it made itself."""
+    if isinstance(error, CallError | StoreError | NotAllowed):
+        is_own = getattr(error, "actor", None) in (None, actor) and getattr(error, "method", None) in (None, method)
+        return error.certainty if is_own else EXECUTED
+    return MAYBE_EXECUTED if isinstance(error, RingcastError) and not isinstance(error, RemoteError) else EXECUTED

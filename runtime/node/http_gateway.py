@@ -1,0 +1,63 @@
+"""`gateway`: puts the HTTP gateway together for a node or a client."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from ringcast.errors import ConfigError
+
+from ...actors.actor import Actor
+from ..clients.client import Client
+from ..http.extras import require_extra
+from ..http.gateway.hooks import LOOPBACK_ONLY, MAX_BODY, Authenticate, AuthorizeUser, Default
+from .node import Node
+
+if TYPE_CHECKING:
+    from ..http.gateway.app import GatewayApp
+
+
+def gateway(
+    node: Node | Client,
+    classes: Iterable[type[Actor]],
+    *,
+    authenticate: Authenticate | Default | None = LOOPBACK_ONLY,
+    authorize: AuthorizeUser | None = None,
+    keys: Mapping[type[Actor], object] | None = None,
+    errors: Mapping[type[Exception], int] | None = None,
+    max_body: int = MAX_BODY,
+) -> GatewayApp:
+    """Return an ASGI app that serves the exposed handlers of `classes` as ``POST /Class/key/method``.
+
+    It needs ``pip install 'ringcast[gateway]'``. See docs/gateway.md::
+
+        app = FastAPI(lifespan=node.lifespan)
+        app.mount("/actors", gateway(node, [Cart, Price], authenticate=user_of))
+
+    Args:
+        node: The node or client that makes the calls. It must run on the web server's event loop.
+        classes: Keyed actor classes. Only handlers with ``expose=True`` get a route.
+        authenticate: Takes Starlette's request, and returns the user's unique name, an object that has it as ``name``,
+            or None to refuse. It may be async. If omitted, only requests on the loopback are served. An explicit None
+            serves everyone.
+        authorize: Called as ``authorize(who, actor, method)`` with the result of `authenticate`. It returns True to
+            allow the call, and False or a reason to refuse it. It may be async.
+        keys: The key type of each class whose keys are not strings: ``{Cart: int}``.
+        errors: The status for each exception whose text callers may see: ``{OutOfStock: 409}``.
+        max_body: Maximum bytes in a request's body.
+
+    Raises:
+        ConfigError: If an option is invalid, or pydantic cannot read a handler's type hints.
+    """
+    require_extra("gateway", "the HTTP gateway")
+    from ..http.gateway.access import Access
+    from ..http.gateway.app import GatewayApp
+    from ..http.gateway.client_backend import ClientBackend
+    from ..http.gateway.endpoints import read_endpoints
+    from ..http.gateway.node_backend import NodeBackend
+
+    if not isinstance(node, Node | Client):
+        raise ConfigError(f"the gateway takes a Node or a Client first, not {node!r}")
+    backend = ClientBackend(node) if isinstance(node, Client) else NodeBackend(lambda: node._parts.gateway)
+    access = Access(authenticate, authorize, backend.name)
+    return GatewayApp(backend, read_endpoints(classes, keys or {}), access, dict(errors or {}), max_body)
