@@ -26,7 +26,19 @@ from .row import WORKS, Row
 from .workloads import Measurement
 
 RUN_LIMIT_S = 120
-COMMANDS = ("overload", "startup", "scale", "profile", "counts", "growth", "observing", "scraping", "compute")
+COMMANDS = (
+    "overload",
+    "startup",
+    "scale",
+    "profile",
+    "counts",
+    "growth",
+    "observing",
+    "scraping",
+    "tracing",
+    "gateway",
+    "compute",
+)
 """Modules whose `main` takes the rest of the command line."""
 
 

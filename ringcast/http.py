@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 
 from .runtime.http.extras import require_extra
 from .runtime.http.settings import read_token
+from .runtime.node.http_gateway import gateway
 from .runtime.node.http_port import vitals_of
 from .runtime.node.node import Node
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
 
-__all__ = ["operations"]
+__all__ = ["gateway", "operations"]
 
 
 def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) -> Starlette:

@@ -123,6 +123,8 @@ class NodeConfig:
         task_memory: Bytes against which the ``memory`` of running tasks is counted. None divides the machine's memory.
         async_tasks: Maximum number of ``async def`` tasks that run on this node's event loop at once.
         task_bytes: Size of a map's unread results from which it starts no new work.
+        tracing: Whether calls and turns get OpenTelemetry spans. None reads ``RINGCAST_TRACING`` (default off).
+        trace_keys: Whether spans include actors' keys, which often identify people.
     """
 
     ask_timeout: float = 30.0
@@ -167,6 +169,8 @@ class NodeConfig:
     task_memory: int | None = None
     async_tasks: int = 100
     task_bytes: int = 64 << 20
+    tracing: bool | None = None
+    trace_keys: bool = False
 
     def __post_init__(self) -> None:
         """Validate the options.
@@ -181,6 +185,10 @@ class NodeConfig:
             raise ConfigError(f"NodeConfig(pickle={self.pickle!r}): it takes True, False or None")
         if self.trust_refused not in (True, False):
             raise ConfigError(f"NodeConfig(trust_refused={self.trust_refused!r}): it takes True or False")
+        if self.tracing not in (True, False, None):
+            raise ConfigError(f"NodeConfig(tracing={self.tracing!r}): it takes True, False or None")
+        if self.trace_keys not in (True, False):
+            raise ConfigError(f"NodeConfig(trace_keys={self.trace_keys!r}): it takes True or False")
         if self.profile is not None and self.profile not in PROFILES:
             takes = ", ".join(map(repr, PROFILES))
             raise ConfigError(f"NodeConfig(profile={self.profile!r}): it takes {takes} or None")

@@ -125,6 +125,8 @@ class Session:
         "docs/reminders.md",
         "docs/locks.md",
         "docs/metrics.md",
+        "docs/gateway.md",
+        "docs/tracing.md",
         "docs/topics.md",
         "docs/queues.md",
         "docs/dicts.md",

@@ -697,6 +697,10 @@ class Cell(Mailbox):
         if self.task is None:
             self.start()
 
+    def scheduled(self, message: Message, reminder: str | None = None) -> Message:
+        """Return the message for the ticks of a timer or reminder. A traced cell marks it."""
+        return message
+
     def cancel_timers(self) -> None:
         """End the timers of this activation."""
         for timer in list(self.timers or ()):

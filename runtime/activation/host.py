@@ -387,7 +387,7 @@ class Host:
 
     def failed(self, cell: Cell, error: BaseException, envelope: Envelope) -> None:
         """Log that a turn failed its actor, and mark the cell so that `recover` runs after the turn."""
-        trace = self.router.trace_of((cell, cell.turn, envelope))
+        trace = self.router.trace_of((cell, cell.turn, envelope)).partition(" ")[0]
         self.log.error("actor failed", actor=cell.name, trace=trace, method=envelope[0].name, exc_info=error)
         cell.fault = error
 
@@ -704,5 +704,5 @@ class Host:
     def log_of(self, cell: Cell) -> Any:
         """Return a logger bound to node, actor and trace."""
         turn = current_turn.get()
-        trace = None if turn is None else self.router.trace_of(turn)
+        trace = None if turn is None else self.router.trace_of(turn).partition(" ")[0]  # without the baggage
         return self.log.bind(actor=cell.name, trace=trace)

@@ -36,7 +36,7 @@ def start_timer(
     Raises:
         TypeError: If the method is not a handler of the actor, or a delay is invalid.
     """
-    message = timer_message(cell, first, every, method)
+    message = cell.scheduled(timer_message(cell, first, every, method))
     loop = cell.host.loop
     sent: Envelope | None = None
     handle: asyncio.TimerHandle

@@ -22,6 +22,7 @@ from .dashboard import dashboard
 from .doctor import doctor
 from .drain import dissolve, drain
 from .environment import normalise_environment
+from .gateway import gateway
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .plan import plan
@@ -45,6 +46,7 @@ def cli(context: click.Context) -> None:
 
 
 cli.add_command(up)
+cli.add_command(gateway)
 cli.add_command(secret)
 cli.add_command(doctor)
 cli.add_command(tasks)

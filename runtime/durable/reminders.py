@@ -159,7 +159,7 @@ class Reminders:
             self.failed(name, f"its handler {method} is gone or read_only; {advice}")
             self._pauses.put(name, now + LONG_PAUSE)
         else:
-            tick = self.ticks[name] = (message, reminder.args, None, None, 0, math.inf, (), None)
+            tick = self.ticks[name] = (cell.scheduled(message, name), reminder.args, None, None, 0, math.inf, (), None)
             cell.accept(tick)
 
     def _requeue(self, name: str) -> None:

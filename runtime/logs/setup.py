@@ -17,6 +17,7 @@ from ringcast.logger import before_first, set_default_config
 from ...discovery.forks import notify_after_fork
 from ...security.variables import variable
 from .stderr import StderrLogger
+from .trace_ids import add_trace
 
 if TYPE_CHECKING:
     import structlog
@@ -82,6 +83,7 @@ def _processors(is_text: bool, is_terminal: bool) -> list[structlog.typing.Proce
     is_watched = is_text and is_terminal
     return [
         structlog.contextvars.merge_contextvars,
+        add_trace,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if is_watched else "iso", utc=not is_watched),
         *(_console_processors(colors=is_terminal) if is_text else _json_processors()),

@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from ringcast.errors import ConfigError
+
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
+from ...security.variables import variable
 from ..activation.host import Host
 from ..activation.kinds import Kinds
 from ..activation.lease import LeaseWatch
@@ -33,6 +36,24 @@ from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
 from .options import Options, is_default_store
+
+
+def new_router(config: NodeConfig) -> Router:
+    """Return a router for `Parts` to initialise. Its class decides whether the node traces.
+
+    Raises:
+        ConfigError: If ``RINGCAST_TRACING`` is invalid, or tracing is on and OpenTelemetry is not installed.
+    """
+    given = (variable("RINGCAST_TRACING") or "0") if config.tracing is None else str(config.tracing)
+    if given.lower() in ("0", "false", "no", "off"):
+        return Router.__new__(Router)
+    if given.lower() not in ("1", "true", "yes", "on"):
+        raise ConfigError(f"RINGCAST_TRACING={given!r}: it takes 1 or 0")
+    try:
+        from ..tracing.router import TracingRouter
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"tracing needs {error.name}: pip install 'ringcast[otel]'") from None
+    return TracingRouter.__new__(TracingRouter)
 
 
 class Parts:
@@ -72,7 +93,12 @@ class Parts:
         allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
         self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
         kinds = Kinds(self.node_id, router, allows_pickle, groups)
-        self.host = host = Host(self.node_id, router, kinds, self.codec, dead_letters)
+        make_host: Callable[..., Host] = Host
+        if router.is_tracing:
+            from ..tracing.host import TracingHost
+
+            make_host = partial(TracingHost, store=lambda: self.store, has_keys=config.trace_keys)
+        self.host = host = make_host(self.node_id, router, kinds, self.codec, dead_letters)
         self.ownership = ownership = Ownership(self.node_id, kinds, gate, lease_watch)
         host.gate, host.ownership, host.move_seconds, ownership.host = gate, ownership, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
@@ -90,7 +116,7 @@ class Parts:
         host.lifecycle = self.lifecycle = lifecycle = Lifecycle(host, router, system, config.root, config.drain_timeout)
         self.registry = registry = lifecycle.registry
         routes.locator, routes.locations = lifecycle.locator, registry.locations
-        self.store = NodeStore(
+        self.store: NodeStore = NodeStore(
             host,
             plain,
             store,

@@ -48,12 +48,11 @@ from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
 from ..reports.reports import Reports
-from ..routing.router import Router
 from ..shared.shared import Shared
 from ..stores import Store
 from ..tasks.api import TaskMethods
 from ..tasks.dispatcher import Dispatcher
-from .assembly import Parts
+from .assembly import Parts, new_router
 from .cluster_events import ClusterEvents
 from .control import Control
 from .options import hosted, http_option, options, store_option
@@ -189,7 +188,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._config = config if config is not None else NodeConfig()
         self._process = os.getpid()
         self.dead_letters = DeadLetters(self._config.dead_letters, self._trust.node_id)
-        self._router = Router.__new__(Router)  # one object for all runs, because refs are bound to it
+        self._router = new_router(self._config)  # one object for all runs, because refs are bound to it
         self._shared = Shared()
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         self._assemble()

@@ -70,6 +70,8 @@ def _ttl(seconds: float) -> int:
 class Router:
     """Tracks a node's pending calls, and is the `Caller` to which its refs are bound."""
 
+    is_tracing = False
+
     def __init__(
         self,
         node_id: str,
@@ -246,18 +248,19 @@ class Router:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         stream: StreamReader | None,
+        trace: str | None = None,
     ) -> Call | tuple[Any]:
-        """Send an ask or open a stream: the general path behind `ask`."""
+        """Send an ask or open a stream: the general path behind `ask`. `trace` defaults to the running turn's."""
         options = ref._options
         turn = running_turn()
         now = monotonic()
         limit = (options.timeout if options is not None else None) or message.options.timeout or self.ask_timeout
         chain: tuple[ChainEntry, ...] = ()
-        trace: str | None = None
         if turn is not None:
             cell: Cell = turn[0]
             check_not_fenced(cell)
-            trace = self.trace_of(turn)
+            if trace is None:
+                trace = self.trace_of(turn)
             if options is None or not options.detached:
                 chain = (*turn[2][CHAIN], (cell.kind.name, cell.key, cell.epoch, turn[1]))
                 if stream is None:
@@ -302,7 +305,7 @@ class Router:
                 raise
         else:
             head = [wire.REQUEST, number, message.number, route.key, _ttl(limit), self.routes.view_number]
-            if turn is None and stream is None and once is None and not kwargs:
+            if trace is None and stream is None and once is None and not kwargs:
                 head += args
             else:
                 head[0] = wire.REQUEST_X
@@ -374,6 +377,7 @@ class Router:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         saved: Turn | None = None,
+        trace: str | None = None,
     ) -> Awaitable[None] | None:
         """Send a tell: the general path behind `tell`.
 
@@ -393,10 +397,10 @@ class Router:
         own = options.timeout if options is not None else None
         deadline = math.inf if own is None else now + own
         limit = own or self.ask_timeout
-        trace = None
         if turn is not None:
             check_not_fenced(turn[0])
-            trace = self.trace_of(turn)
+            if trace is None:
+                trace = self.trace_of(turn)
             if saved is None and not (options and options.detached):
                 limit = max(min(limit, turn[2][DEADLINE] - now), 0.0)
         link = route.link

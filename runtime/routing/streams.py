@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import MAYBE_EXECUTED, CallError
@@ -23,6 +23,9 @@ class StreamReader(AsyncIterator[Any]):
     The request is sent on the first iteration. The stream closes on `aclose()`, on garbage collection, and when the
     reading task is cancelled.
     """
+
+    on_end: Callable[[BaseException | None], None] | None = None
+    """Called once when the stream ends, with its error if it failed."""
 
     def __init__(
         self, router: Router, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -68,9 +71,10 @@ class StreamReader(AsyncIterator[Any]):
                 async with asyncio.timeout(self.limit):
                     await self._wake
             except TimeoutError:
-                await self.aclose()
                 ref, message, *_ = self._call
-                raise self._router.silent_stream(ref, message, self.limit) from None
+                self._report_end(error := self._router.silent_stream(ref, message, self.limit))
+                await self.aclose()
+                raise error from None
             except asyncio.CancelledError:
                 await self.aclose()
                 raise
@@ -109,6 +113,8 @@ class StreamReader(AsyncIterator[Any]):
         if self._number and not self._ended:
             self._ended = True
             self._router.abandon_later(self._number, self.holder)
+            if self.on_end is not None and not self._router.loop.is_closed():
+                self._router.loop.call_soon_threadsafe(self.on_end, None)
 
     def feed(self, item: Any) -> None:
         """Buffer a received item. Fail the stream if the producer overruns its window."""
@@ -123,6 +129,7 @@ class StreamReader(AsyncIterator[Any]):
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the consumer after the buffered items."""
         self._error = error
+        self._report_end(error)
         self._wake_reader()
 
     def end(self) -> None:
@@ -133,6 +140,12 @@ class StreamReader(AsyncIterator[Any]):
     def _finish(self) -> None:
         self._ended = True
         self._router.stream_closed(self)
+        self._report_end(None)
+
+    def _report_end(self, error: BaseException | None) -> None:
+        if (on_end := self.on_end) is not None:
+            self.on_end = None
+            on_end(error)
 
     def _wake_reader(self) -> None:
         if self._wake is not None and not self._wake.done():
