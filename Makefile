@@ -28,7 +28,7 @@ setup: $(VENV)/dev
 demo: $(VENV)/http
 	$(BIN)/python examples/census.py $(ARGS)
 
-test: $(VENV)/test
+test: $(VENV)/compiled
 	$(PYTEST) -m "not slow" $(ARGS)
 
 test-all: $(VENV)/dev
@@ -104,3 +104,8 @@ $(VENV)/test: pyproject.toml | $(BIN)/pip
 $(VENV)/dev: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[dev]'
 	@touch $(VENV)/runtime $(VENV)/http $(VENV)/test $@
+
+# Imports the tests once. With no bytecode cached yet, every worker would compile them all. Errors are left to the run.
+$(VENV)/compiled: $(VENV)/test
+	@$(BIN)/python -m pytest -m "not slow" --collect-only >/dev/null || true
+	@touch $@
