@@ -47,11 +47,13 @@ class TracedCell(Cell):
         else:
             kind = SpanKind.SERVER
         turn = self._tracing.spans.message(kind, message, self.key, traced.origin)
+        handled = envelope  # a tick is recognised by its envelope's identity
         if traced.queued_at is not None:
+            handled = (traced.message, *envelope[1:])
             turn.span.set_attribute("ringcast.queue_seconds", monotonic() - traced.queued_at)
         with turn.running():
             try:
-                return await super()._run_handler(envelope)
+                return await super()._run_handler(handled)
             except Exception:
                 self._tracing.last_error = id(envelope), turn.context
                 raise

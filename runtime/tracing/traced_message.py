@@ -22,25 +22,25 @@ class TracedMessage:
         queued_at: The monotonic time of arrival on this node; None for the ticks of a timer or reminder.
     """
 
-    __slots__ = ("_message", "origin", "queued_at")
+    __slots__ = ("message", "origin", "queued_at")
 
     is_plain = may_begin = only_moves = only_computes = False
 
     def __init__(self, message: Message, origin: Context, queued_at: float | None) -> None:
         """Wrap `message`."""
-        self._message, self.origin, self.queued_at = message, origin, queued_at
+        self.message, self.origin, self.queued_at = message, origin, queued_at
 
     def __getattr__(self, name: str) -> Any:
         """Read all other attributes from the message."""
-        return getattr(self._message, name)
+        return getattr(self.message, name)
 
     def __eq__(self, other: object) -> bool:
         """Compare as the message."""
-        return other == self._message
+        return other == self.message
 
     def __hash__(self) -> int:
         """Hash as the message."""
-        return hash(self._message)
+        return hash(self.message)
 
 
 def mark(message: Message, origin: Context, *, is_tick: bool = False) -> Message:

@@ -84,6 +84,10 @@ class Account(DurableActor[int], name="traced:Account"):
             await tell(self.context.ref(Cart, 1).add, n)
         self.state += 1 // n
 
+    @handler(read_only=True)
+    async def history(self) -> AsyncIterator[int]:
+        yield self.state
+
     async def plan(self) -> None:
         await self.context.remind("due", At(time.time()), self.due)
 
@@ -175,6 +179,7 @@ async def test_durable_turns(place: Place, spans: Recording) -> None:
         await using(account, idempotency_key="k").pay(1)
         with pytest.raises(ZeroDivisionError):
             await account.pay(0)  # rolled back: no save and no tell
+        assert [item async for item in account.history()] == [1]
     turn = ["root", *call("Account/pay")]
     assert spans.path(await spans.one("load traced.Account"))[:-1] == turn[:2]
     assert spans.path(spans.cause(await spans.one("traced.Account/on_start"))) == turn[:2]
