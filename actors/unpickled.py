@@ -100,7 +100,7 @@ class LateCaller:
         running = [
             ((started.cluster == self.cluster, sender.loop is loop), refs)
             for sender, started in list(_started.items())
-            if sender.stopped is None and not sender.loop.is_closed() and (refs := started.refs()) is not None
+            if sender.stopped is None and sender.loop.is_running() and (refs := started.refs()) is not None
         ]
         if not running:
             raise NodeStopped(

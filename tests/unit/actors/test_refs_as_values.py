@@ -16,6 +16,7 @@ import pytest
 from ringcast import NOT_SENT, Actor, Node, NodeStopped, Ref, handler, props, submit, tell, using, watching
 from ringcast.actors.actor import ClassKeywords, ClassOptions
 from ringcast.actors.keys import plain_key
+from ringcast.runtime.simulation import Simulation
 
 T = TypeVar("T")
 
@@ -85,6 +86,17 @@ async def test_an_unpickled_ref_prefers_its_cluster_and_needs_a_running_node() -
     with pytest.raises(NodeStopped, match="no node runs in this process") as stopped:
         await shelf.put(1)
     assert stopped.value.certainty is NOT_SENT
+
+
+def test_an_unpickled_ref_does_not_use_a_killed_node() -> None:
+    async def story(sim: Simulation) -> None:
+        node = await sim.start("a")
+        shelf = unpickled(node.ref(Shelf[int], "a"))
+        sim.kill("a")
+        with pytest.raises(NodeStopped, match="no node runs in this process"):
+            await shelf.put(1)
+
+    Simulation(0).run(story)
 
 
 async def test_refs_are_validated_fields_of_models() -> None:
