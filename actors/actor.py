@@ -295,9 +295,12 @@ def forget_class(cls: type[Actor]) -> None:
     _defined.discard(cls)
 
 
-def imported_types() -> Iterator[ActorType]:
-    """Yield the actor classes of this process that other processes can import too."""
-    return _importable(_defined)
+def imported_types(where: Callable[[type[Actor]], bool] = lambda cls: True) -> Iterator[ActorType]:
+    """Yield the actor classes of this process that other processes can import too.
+
+    Filtering with `where` is cheaper than filtering the result, because each class must be looked up in its module.
+    """
+    return _importable(filter(where, _defined))
 
 
 def imported_type(name: str) -> ActorType | None:

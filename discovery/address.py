@@ -88,7 +88,7 @@ def _is_ip(host: str) -> bool:
 
 
 def _is_ipv6(host: str) -> bool:
-    return ":" in host and _is_ip(host)
+    return host.count(":") > 1 and _is_ip(host)
 
 
 def join_address(host: str, port: int) -> str:

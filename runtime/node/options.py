@@ -324,9 +324,8 @@ def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozense
     """
     names = frozenset(
         actor.name
-        for actor in imported_types()
+        for actor in imported_types(lambda cls: modules is None or _is_within(cls.__module__, modules))
         if not actor.name.startswith(BUILT_IN)
-        and (modules is None or _is_within(actor.cls.__module__, modules))
         and (
             not isinstance(actor.options.placement, Labels)
             or all(labels.get(name) == value for name, value in actor.options.placement.wanted)
