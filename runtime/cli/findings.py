@@ -38,6 +38,7 @@ KNOWN = frozenset(
     f"RINGCAST_{name}"
     for name in (
         "ADVERTISE",
+        "AUDIT_LOG",
         "BOOTSTRAP",
         "CLUSTER",
         "DATA_DIR",
@@ -45,6 +46,8 @@ KNOWN = frozenset(
         "EXPECT",
         "GROUP",
         "HOSTS",
+        "HTTP",
+        "HTTP_TOKEN_FILE",
         "LABELS",
         "LISTEN",
         "LOG",
@@ -54,10 +57,12 @@ KNOWN = frozenset(
         "SPLIT_BRAIN",
         "STORE",
         "STORE_SHARED",
+        "TASK_HASH_SEED",
         "TEST_DATA",
         "TLS_CA",
         "TLS_CERT",
         "TLS_KEY",
+        "TRACING",
     )
 )
 
@@ -197,6 +202,8 @@ def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
             )
         elif variable(name, environment) is None:
             yield Finding(Level.OK, about, "is empty, which means the same as not set")
+        elif name in ("RINGCAST_TASK_HASH_SEED", "RINGCAST_HTTP_TOKEN_FILE"):  # secret, or perhaps the token itself
+            yield Finding(Level.OK, about, "is set")
         elif name in _PATHS:
             yield Finding(Level.OK, about, f"is {shown(environment[name])}")
         else:

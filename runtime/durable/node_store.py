@@ -449,7 +449,7 @@ def _has_durable(hosted: frozenset[str]) -> bool:
 
 def _durable(hosted: frozenset[str]) -> list[ActorType]:
     """Return the durable classes among those of these names."""
-    return [actor for actor in imported_types() if actor.cls.__is_durable__ and actor.name in hosted]
+    return [actor for actor in imported_types(lambda cls: cls.__is_durable__) if actor.name in hosted]
 
 
 def _row_name(actor: ActorType) -> str:

@@ -198,6 +198,11 @@ def test_variables() -> None:
     assert "hush" not in str(found)
 
 
+@pytest.mark.parametrize("name", ["RINGCAST_TASK_HASH_SEED", "RINGCAST_HTTP_TOKEN_FILE"])
+def test_a_value_that_may_be_secret_is_not_shown(name: str) -> None:
+    assert [finding.found for finding in doctor.about_environment({name: "hush"})] == ["is set"]
+
+
 def test_the_variables_that_are_known_are_those_that_are_documented() -> None:
     root = Path(ringcast.__file__).resolve().parents[1]
     pages = "".join((root / "docs" / page).read_text() for page in ("cli.md", "configuration.md"))
