@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -11,6 +12,7 @@ from typing import Protocol
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
 
 from ringcast.clock import monotonic
 
@@ -38,6 +40,25 @@ class Source(Protocol):
         ...
 
 
+class _EventStream(StreamingResponse):
+    """Ends when its reader goes away.
+
+    The base class misses that on servers whose `send` never raises. It also imports anyio's backend on first use, which
+    is slow while a handler competes for the GIL.
+    """
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            both = [tasks.create_task(self._send(send)), tasks.create_task(self.listen_for_disconnect(receive))]
+            await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
+            for task in both:
+                task.cancel()
+
+    async def _send(self, send: Send) -> None:
+        with contextlib.suppress(OSError):
+            await self.stream_response(send)
+
+
 def dashboard_routes(source: Source, access: Access, stream_seconds: float = math.inf) -> list[Route]:
     """Return the routes. An event stream ends after `stream_seconds`, and the browser then opens another."""
 
@@ -58,7 +79,7 @@ def dashboard_routes(source: Source, access: Access, stream_seconds: float = mat
 
     async def events(request: Request) -> Response:
         unbuffered = {"X-Accel-Buffering": "no"}  # for nginx
-        return StreamingResponse(_events(source, stream_seconds), headers=unbuffered, media_type="text/event-stream")
+        return _EventStream(_events(source, stream_seconds), headers=unbuffered, media_type="text/event-stream")
 
     return [
         Route("/", index),

@@ -45,8 +45,9 @@ METRICS = {
 
 _BOUNDS = [*map(str, BUCKETS), "+Inf"]
 _PROCESS = ProcessCollector(registry=None)
-_HELP = {f"ringcast_{name}": text for name, text in METRICS.items()}
-_HELP |= {sample.name: metric.documentation for metric in _PROCESS.collect() for sample in metric.samples}
+_HELP = {f"ringcast_{name}": text for name, text in METRICS.items()} | {
+    sample.name: metric.documentation for metric in _PROCESS.collect() for sample in metric.samples
+}
 
 
 def process_series() -> list[Series]:

@@ -116,7 +116,12 @@ def test_what_does_not_tokenize_counts_the_same_everywhere(tmp_path: Path, monke
 
 
 def test_watching_shows_a_node_die_and_be_replaced_until_ctrl_c() -> None:
-    hurried = "import census, sys; census.WATCH_STEP = 0.5; sys.exit(census.main())"
+    hurried = """
+import census, signal, sys
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore it
+census.WATCH_STEP = 0.5
+sys.exit(census.main())
+"""
     command = [sys.executable, "-c", hurried, "--watch", "--nodes=2", "--limit=3"]
     with subprocess.Popen(command, cwd=EXAMPLES, stdout=subprocess.PIPE, text=True) as demo:
         assert demo.stdout

@@ -38,7 +38,8 @@ class Till(Actor, name="web:Till"):
         pass
 
     async def block(self, address: str | None) -> dict[str, tuple[int, str]]:
-        return {path: fetch(address, path)[::2] for path in (*GUARDED, *OPEN)}
+        replies = {path: fetch(address, path) for path in (*GUARDED, *OPEN)}
+        return {path: (reply.status, reply.text) for path, reply in replies.items()}
 
 
 def serving(**options: Any) -> Node:
