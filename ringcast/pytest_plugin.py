@@ -62,7 +62,7 @@ def _node_fixture() -> Callable[..., AsyncIterator[Node]]:
     async def run_node(ringcast_store: Store, ringcast_options: dict[str, Any]) -> AsyncIterator[Node]:
         from .runtime.node.node import Node
 
-        alone: dict[str, Any] = {"discovery": [], "listen": "127.0.0.1:0", "store": ringcast_store}
+        alone: dict[str, Any] = {"discovery": [], "listen": "127.0.0.1:0", "store": ringcast_store, "http": ""}
         async with Node(**alone | ringcast_options) as node:
             yield node
 

@@ -346,6 +346,7 @@ class Simulation:
             "secret": SECRET,
             "tls": None if self._tls else False,
             "store": lambda: self.store,
+            "http": "",
             **options,
         }
 
