@@ -148,6 +148,7 @@ def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Pa
                     reader.run(command, expected)
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
+    imported.add("conftest.py")
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
