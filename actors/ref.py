@@ -164,7 +164,7 @@ class ActorRef:
         """Raise `NotAMessage`, listing the messages that the class has."""
         messages = ", ".join(sorted(n for n in dir(type(self)) if not n.startswith("_"))) or "none"
         raise NotAMessage(
-            f"{name!r} is no message of {self._type_name}; a ref has only the class's public "
+            f"{name!r} is not a message of {self._type_name}; a ref has only the class's public "
             f"`async def` methods: {messages}"
         )
 
@@ -261,7 +261,7 @@ class UnknownRef(ActorRef):
     def __getattr__(self, name: str) -> Any:
         """Return a bound method that asks the message `name`."""
         if name.startswith("_"):
-            raise NotAMessage(f"{name!r} is private, and no message of {self._type_name}")
+            raise NotAMessage(f"{name!r} is private, and not a message of {self._type_name}")
         method = self._messages.get(name)
         if method is None:
             method = _ask(unknown_messages(self._type_name, name))

@@ -1,1 +1,1 @@
-"""What ringcast reaches, beside what this machine and CPython allow at all."""
+"""Benchmarks of ringcast, each compared with a baseline on the same machine."""

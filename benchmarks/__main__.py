@@ -1,8 +1,8 @@
-"""Measure ringcast beside the raw limits of this machine, and beside its peers: ``python -m benchmarks [WORK ...]``.
+"""Compare ringcast with bare CPython baselines and other actor systems: ``python -m benchmarks [WORK ...]``.
 
-Each run is made of fresh processes, and a round takes each workload's limit, its two handlers and the peers one right
-after the other, so that what else the machine does falls on all. ``overload``, ``startup``, ``scale``, ``profile`` and
-``counts`` in place of works are commands of their own; ``--help`` behind them says more.
+Each run uses fresh processes. A round runs a workload's baseline (its *limit*), both kinds of handler and the peers
+back to back, so that background load affects all alike. Subcommands such as ``overload``, ``startup``, ``scale``,
+``profile``, ``counts``, ``compute`` and ``growth`` have their own ``--help``.
 """
 
 from __future__ import annotations
@@ -125,16 +125,16 @@ def measured() -> int:
         return int(importlib.import_module(f"benchmarks.{sys.argv[1]}").main(sys.argv[2:]))
     names = [work.name for work in WORKS]
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("works", nargs="*", metavar="WORK", help=f"of {' '.join(names)}; default all")
+    parser.add_argument("works", nargs="*", metavar="WORK", help=f"any of {' '.join(names)}; default all")
     parser.add_argument("--rounds", type=int, default=5, help="runs of each (default 5)")
     parser.add_argument("--scale", default="1", help="share of the messages, 0.05 for a quick look")
     shape = parser.add_mutually_exclusive_group()
     shape.add_argument("--json", action="store_true", help="one JSON object per row instead of the table")
-    shape.add_argument("--markdown", action="store_true", help="the table as docs/benchmarks.md has it")
-    shape.add_argument("--page", type=Path, help="write the table into this page, docs/bench.md")
+    shape.add_argument("--markdown", action="store_true", help="print Markdown tables")
+    shape.add_argument("--page", type=Path, help="write the tables into this Markdown file")
     everyone = [peer.name for peer in PEERS]
-    parser.add_argument("--peers", nargs="?", default=",".join(everyone), help="of them, with commas; '' for none")
-    parser.add_argument("--profile", action="store_true", help="where the time of one message goes, instead")
+    parser.add_argument("--peers", nargs="?", default=",".join(everyone), help="comma-separated peers; '' for none")
+    parser.add_argument("--profile", action="store_true", help="break a message's time down by step")
     options = parser.parse_args()
     if options.profile:
         return int(importlib.import_module("benchmarks.profile").main(options.works))

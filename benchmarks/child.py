@@ -1,4 +1,4 @@
-"""The second process: it says where it listens, and ends with its parent."""
+"""Starts a benchmark's server process, which prints its address and exits with its parent."""
 
 from __future__ import annotations
 

@@ -1,13 +1,11 @@
-"""What a message takes, in numbers that repeat: ``python -m benchmarks counts``.
+"""Count the bytecode instructions and calls per message: ``python -m benchmarks counts``.
 
-Seconds depend on the machine and on what else it does. The bytecode instructions and the calls that ringcast's own
-code takes for a message do not, so they can be kept in a file, for each version of Python, and a test can tell when a
-message gets dearer. Each operation is counted by itself, and the tenth part of them that is the cheapest says what it
-takes: timers that go off in the middle, and a machine that is slow just then, only add. What the libraries and the
-interpreter take is not counted: `profile` shows that.
+Unlike times, these counts do not depend on the machine. They are stored for each Python version, so that a test can
+detect a regression. Each operation is counted separately and the cheapest tenth decides, because timers and delays only
+add instructions. Only ringcast's own code is counted; `profile` also covers libraries.
 
-Both nodes are in this process and this thread, so a remote operation counts on both sides. Each begins in a tick of its
-own, for counting is slow, and windows of a few milliseconds decide whether turns begin at once.
+Both nodes run in this thread, so a remote operation counts both sides. Each operation starts in a new loop iteration,
+because counting is slow and turns run inline for only a few milliseconds per iteration.
 """
 
 from __future__ import annotations
@@ -172,9 +170,9 @@ def main(args: list[str]) -> int:
     """Count, and show, compare or keep."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks counts", description=__doc__)
     shape = parser.add_mutually_exclusive_group()
-    shape.add_argument("--check", action="store_true", help="fail if a message is dearer than what is kept")
-    shape.add_argument("--keep", action="store_true", help="keep these numbers for this version of Python")
-    shape.add_argument("--json", action="store_true", help="print them as they are kept")
+    shape.add_argument("--check", action="store_true", help="fail if a count exceeds the stored one")
+    shape.add_argument("--keep", action="store_true", help="store the counts for this Python version")
+    shape.add_argument("--json", action="store_true", help="print the counts as JSON")
     options = parser.parse_args(args)
     kept: dict[str, Counts] = json.loads(KEPT.read_text()) if KEPT.exists() else {}
     found: Counts = run(counted())

@@ -1,8 +1,7 @@
-"""What strangers, eavesdroppers and hostile clients get, and what it costs: ``make hostile``.
+"""Measure how test nodes withstand unauthenticated peers, replays and hostile clients: ``make hostile``.
 
-Runs every attack that there is here, one after the other, and prints one table of figures with their
-targets. ``python -m benchmarks.hostile NAME …`` runs some; ``--inputs 10000000`` feeds that many
-damaged inputs. Exits with 1 if a target is missed.
+Runs every scenario and prints one table of figures and targets. ``python -m benchmarks.hostile NAME …`` selects
+scenarios; ``--inputs`` sets the number of corrupted inputs. Exits with 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -154,7 +153,7 @@ CHECKS: dict[str, Callable[[int], Coroutine[Any, Any, list[Line]]]] = {
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make hostile", description=__doc__)
-    parser.add_argument("checks", nargs="*", metavar="NAME", help=f"of {' '.join(CHECKS)}; default all")
+    parser.add_argument("checks", nargs="*", metavar="NAME", help=f"any of {' '.join(CHECKS)}; default all")
     parser.add_argument("--inputs", type=int, default=100_000, help="damaged inputs for `data` [default 100000]")
     given = parser.parse_args()
     unknown = set(given.checks) - CHECKS.keys()

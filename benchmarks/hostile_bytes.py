@@ -1,10 +1,9 @@
-"""Damaged bytes at everything that a stranger's bytes reach before anyone is authenticated.
+"""Feed corrupted input to every parser that runs before authentication.
 
-``python -m benchmarks.hostile_bytes 10000000`` feeds that many inputs, in this process and without
-sockets, so that millions are possible: sealed datagrams, preambles, TLS handshakes on each channel,
-and the frames of a handshake that goes on as if it had succeeded. Each is made from a valid one, or
-from nothing. What must not happen: an error that nobody catches, an input that is taken, memory that
-stays, or a large allocation for a length that was only claimed.
+``python -m benchmarks.hostile_bytes 10000000`` feeds that many inputs in this process, without sockets: encrypted
+datagrams, preambles, TLS handshakes on each channel, and the frames that follow a handshake. Inputs are random or
+mutated from valid ones. The check fails on an uncaught error, an accepted input, leaked memory, or a large allocation
+for a declared length.
 """
 
 from __future__ import annotations

@@ -1,22 +1,15 @@
-"""A client with a credential that sends the worst it can think of: what its node and the others notice.
+"""Measure the effect of an authenticated but hostile client on its node.
 
 ``python -m benchmarks.hostile_client`` prints the figures; `storm` returns them.
 
-A node in a process of its own takes the client, and hosts the actors that it calls. A member beside it
-asks one of its actors at a steady rate, without and with the attack. The client, in a third process,
-sends frames of each of the `KINDS` in turn over `LINES` connections, `FRAMES_PER_SECOND` if the node
-takes them so quickly. It dials anew whenever it is closed, and whenever a connection takes nothing for
-`PATIENCE`; beside that it dials `KNOCKS_PER_SECOND` times and hangs up when it is let in. It never reads
-an answer.
+A node process accepts the client and hosts the actors. Another member asks one actor at a steady rate, with and without
+the attack. The client, in a third process, cycles through the `KINDS` of frames on `LINES` connections, at up to
+`FRAMES_PER_SECOND`. It reconnects when a connection closes or stalls for `PATIENCE`, also opens and closes
+`KNOCKS_PER_SECOND` connections, and never reads a reply.
 
-It goes on until so many frames are sent and the node has dealt with as many calls, for `LONGEST` seconds
-at most, for a node may make it wait. What waits in a socket does not count as dealt with.
-
-There are `ROUNDS` of it, each with a new client and a while without one before it, and the middle one of
-the rounds counts: other programs of the machine are noticed, too.
-
-What is watched: the greatest memory of the node's process over what it had before, and how long the
-member's asks take.
+A round ends when the node has handled the requested number of calls, or after `LONGEST` seconds. Data that waits in a
+socket does not count. The result is the median of `ROUNDS` rounds, each with a quiet period and a new client: the
+growth of the node's peak memory, and the latency of the member's asks.
 """
 
 from __future__ import annotations

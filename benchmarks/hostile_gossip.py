@@ -1,12 +1,11 @@
-"""What strangers can do to the membership's UDP port and to zeroconf: nothing, at a price that is measured.
+"""Check that forged datagrams and zeroconf announcements have no effect, and measure their cost.
 
 ``python -m benchmarks.hostile_gossip`` runs it all; each function returns figures.
 
-`gossip` sends to two real nodes' ports: damaged datagrams; then true ones of a member, which are accepted,
-once; then the same again as an eavesdropper would; and again after the receiver was restarted under the
-same id, on the same port. `announcements` floods multicast DNS on the loopback, where one node browses, with
-announcements that carry its true tag and with damaged ones. What the nodes had to do is told by their
-counters, what it cost by the processor's time and the memory of this process, attacker included.
+`gossip` sends two test nodes corrupted datagrams, then valid ones, then replays of those, also after the receiver has
+restarted with the same id and port. `announcements` floods multicast DNS on the loopback with corrupted announcements
+and with ones that carry the node's tag. The figures are the nodes' counters, and the CPU time and memory of this
+process, which includes the sender.
 """
 
 from __future__ import annotations

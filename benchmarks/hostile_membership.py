@@ -1,20 +1,16 @@
-"""Strangers that open connections and leave them half open, and strangers that begin handshakes: what members notice.
+"""Measure the effect of half-open connections and unfinished handshakes on members.
 
 ``python -m benchmarks.hostile_membership`` prints the figures; `storms` returns them.
 
-One node asks an actor of another, in a process of its own, at a steady rate. In turns nothing else
-happens, or a third process attacks the port of the node that is asked: it holds half-open connections
-of every kind (nothing said, the channel named, half a hello, a hello and then silence) and dials anew
-each that was closed, and it begins handshakes, one half of them with random bytes and the other half
-with the hello of a real handshake, which costs the node an answer. The attacker has the lowest
-priority, for it would bring a processor of its own.
+One node asks an actor in another process at a steady rate. Quiet periods alternate with attacks on that node's port by
+a third process. The attacker holds connections that stall at each stage of the handshake, and reopens closed ones. It
+also starts handshakes, half with random bytes and half with a real hello. It runs at the lowest priority, because a
+real attacker would have its own CPU.
 
-Where network namespaces can be made (root, ``ip``) the three are hosts of a small LAN, and the attacker
-has `ADDRESSES` addresses. Else all is on the loopback: there a node cannot tell the attacker from
-its own machine's other nodes, and takes ten times as many connections of it.
+With network namespaces (root, ``ip``), the processes are hosts of a small LAN and the attacker has `ADDRESSES`
+addresses. Otherwise they use the loopback, from which a node accepts ten times as many connections.
 
-What is watched: how long asks take, how late the loop of the asked node's membership is, and whether
-that membership suspects anybody.
+The figures are the latency of asks, the lag of the membership loop, and the number of suspicions.
 """
 
 from __future__ import annotations

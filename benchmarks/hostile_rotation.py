@@ -1,4 +1,4 @@
-"""The cluster's secret is changed under load: nobody fails, and nobody is evicted.
+"""Check that rotating the cluster secret under load fails no call and evicts no node.
 
 ``python -m benchmarks.hostile_rotation`` starts five nodes that share a secret's file, asks them 200
 times a second, and writes the file three times: the new key is added, put first, and the old one

@@ -1,13 +1,11 @@
-"""Who has no business in a cluster, at the port of a real node: refused nine times of nine, and why.
+"""Check that a test node refuses nine kinds of unauthorized peers, and show the reasons.
 
 ``python -m benchmarks.hostile_tls`` prints the matrix; `matrix` returns it.
 
-Eight kinds of strangers dial the channel of links and that of the membership. Each goes as far as it
-can: it does not mind whom it talks to, finishes its own end of the handshake, says what would be right
-for a member to say, and sends a request for an actor. The ninth waits until a node dials it, with a
-client's credential. All are refused if none gets an answer but a refusal, no link comes up, the view
-stays what it is, and nothing reaches the decoder of messages between actors. A peer that belongs there
-tries first, in the same way, and is taken: without it the rest would prove nothing.
+Eight kinds connect to the link and membership channels. Each skips verification, finishes its side of the handshake,
+sends a member's hello and then a request. The ninth has a client credential and waits for a node to connect. A peer
+counts as refused if it gets only a refusal, no link opens, the view stays the same, and nothing reaches the message
+decoder. As a control, an authorized peer takes the same steps first and must be accepted.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""Nodes on a LAN of network namespaces find each other by zeroconf; strangers reach no decoder.
+"""Check that nodes in network namespaces discover each other, and that outsiders reach no decoder.
 
-Four hosts share a secret and nothing else. A fifth has another secret: it announces itself, then names
-the four as seeds, then repeats every datagram that it can see. A sixth has none: it speaks to every
-port as an unguarded node would, and with garbage.
+Four hosts share only a secret. A fifth has another secret: it announces itself, uses the four as seeds, and replays
+every datagram that it sees. A sixth has none, and sends unencrypted messages and garbage to their ports.
 
     python -m benchmarks.lan          # root, `ip`
 
-A host counts whose envelopes and whose frames its decoders were given: nobody's but the four's.
+Each host records the senders of the data that it decodes. Only the four may appear.
 """
 
 import argparse

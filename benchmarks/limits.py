@@ -1,4 +1,4 @@
-"""What CPython itself allows here: a bare protocol over loopback TCP, a bare deque in one process.
+"""The baselines (*limits*): a bare protocol over loopback TCP, and a bare deque in one process.
 
 T1 to T4 move the frames of R1 to R4 (length-prefixed msgpack, gathered and written once per loop
 tick) with nothing else around them; T5 those of T1 on many connections at once. P1 is a deque and

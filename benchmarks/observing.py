@@ -1,4 +1,4 @@
-"""What looking at a node costs it: ``python -m benchmarks observing``.
+"""Measure the cost of reports to a node: ``python -m benchmarks observing``.
 
 All times are CPU time of the event loop's thread, and medians. Exits with 1 if a goal is missed.
 """

@@ -1,8 +1,8 @@
 """The workloads on ringcast's public API: one node for L, S, N1 and W1, a hosting and a calling process for the rest.
 
-R, N2, W2 and F1 are without TLS, as the limits are; E is R with TLS, which is what users get, and held against R.
+R, N2, W2 and F1 run without TLS, like their baselines. E is R with TLS, the default, and is compared with R.
 
-M1's limit is ringcast, too, on the same connection while it is idle: so a run of M1 tells I1 first.
+M1's baseline, I1, is ringcast on the same connection while idle, so a run of M1 reports I1 first.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
-"""More than there is room for: ``python -m benchmarks overload``.
+"""Measure goodput and latency under overload: ``python -m benchmarks overload``.
 
-A server's actors are offered a part, or a multiple, of what they can take: open, as from many callers who do not wait
-for one another. What each scenario can take is measured first, with as many callers as keep it busy. A handler's work
-is a loop of Python, or a wait; it is dear enough that the caller's node can offer five times as much.
+Each scenario first measures the capacity of a server's actors, then offers a fraction or a multiple of it as an
+open-loop load. Handlers compute or wait for long enough that the caller can offer five times the capacity.
 
-All limits are `LIMIT_S`: an ask that is not answered by then, or a told message that finds no room, has to fail, and
-say so to its sender. Every call is accounted for: answered, or refused by an error; of told messages the server's
-count tells whether all that were accepted were handled. Meanwhile another actor of the same node is asked every 20 ms:
-it must not starve. Exits with 1 if a target is missed.
+All timeouts are `LIMIT_S`. Every call must be answered or fail with an error, and every accepted tell must be handled.
+Another actor on the same node is asked every 20 ms, and must not starve. Exits with 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -312,8 +309,8 @@ def main(args: list[str]) -> int:
     """Measure, and show."""
     names = [scenario.name for scenario in SCENARIOS]
     parser = argparse.ArgumentParser(prog="python -m benchmarks overload", description=__doc__)
-    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(names)}; default all")
-    parser.add_argument("--seconds", type=float, default=30.0, help="of each load (default 30)")
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"any of {', '.join(names)}; default all")
+    parser.add_argument("--seconds", type=float, default=30.0, help="duration of each load (default 30)")
     parser.add_argument("--page", type=Path, help="write the table into this page")
     options = parser.parse_args(args)
     if strange := set(options.scenarios) - set(names):

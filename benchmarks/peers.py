@@ -1,9 +1,8 @@
-"""Other actor systems beside ours: scripts from outside this repository, each in an environment of its own.
+"""Runs other actor systems for comparison, using external scripts and a separate environment for each.
 
-The scripts stand in ``shared/bench`` beside the checkout, or where RINGCAST_PEER_SCRIPTS says, and their
-``run_all.py`` is what runs one. PEERS_HOME names the folder of their environments; ``make peers`` makes those that a
-plain package index has. Erlang needs ``erl``, ``erlc`` and ``epmd`` on the path. Whatever is missing is a reason in
-the report, and no failure.
+The scripts and their ``run_all.py`` are in ``shared/bench`` next to the checkout, or in RINGCAST_PEER_SCRIPTS.
+PEERS_HOME is the folder of the environments; ``make peers`` creates those that pip can install. Erlang needs ``erl``,
+``erlc`` and ``epmd`` on the path. A missing peer is noted in the report and is not a failure.
 """
 
 from __future__ import annotations

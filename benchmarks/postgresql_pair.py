@@ -1,6 +1,6 @@
-"""What stands around a PostgreSQL server: a synchronous standby that can take over, and PgBouncer before it.
+"""A synchronous PostgreSQL standby that can be promoted, and PgBouncer.
 
-From Debian's packages, on the loopback, each in a folder of its own that is gone when the block ends.
+Both come from Debian's packages, and run on the loopback in temporary folders.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""Where the time of one message goes, step by step: ``python -m benchmarks profile [WORK ...]``, or ``--profile``.
+"""Break a message's CPU time down by step: ``python -m benchmarks profile [WORK ...]``, or ``--profile``.
 
-Each work runs twice: bare, which tells what one operation takes of a core, in each process; then sampled (`sampler`),
-which tells how that divides among the steps (`steps`). A step's time is its part of the bare run, so what the probes
-cost is in none of them; it stands below. What the unpacker takes for a frame, in C and between two frames, a sampler
-notices only in the step that follows; so that is timed by itself, in the same process, and moved over. The membership's
-thread is in no step, and is part of what the process takes.
+Each workload runs twice. The plain run gives each process's CPU time per operation. The sampled run (`sampler`) divides
+that time among the `steps`; sampling overhead is listed separately. The sampler attributes the C unpacker's time to the
+following step, so that time is measured separately and moved. The membership thread counts towards the process's total,
+but has no step.
 """
 
 from __future__ import annotations
@@ -156,8 +155,10 @@ def shown(work: str, columns: dict[str, Split]) -> str:
 def main(args: list[str]) -> int:
     """Profile the works that are named."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks profile", description=__doc__)
-    parser.add_argument("works", nargs="*", metavar="WORK", help=f"of {' '.join(WORKS)}; default {' '.join(DEFAULT)}")
-    parser.add_argument("--scale", type=float, default=5.0, help="in the benchmarks' numbers of messages (default 5)")
+    parser.add_argument(
+        "works", nargs="*", metavar="WORK", help=f"any of {' '.join(WORKS)}; default {' '.join(DEFAULT)}"
+    )
+    parser.add_argument("--scale", type=float, default=5.0, help="multiplier for the number of messages (default 5)")
     parser.add_argument("--page", type=Path, help="write the tables into this page")
     options = parser.parse_args(args)
     if strange := set(options.works) - set(WORKS):

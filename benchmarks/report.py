@@ -1,4 +1,4 @@
-"""What is printed: the rows as a table for a terminal or for a page, and the machine they were measured on."""
+"""Formats results as terminal or Markdown tables, and describes the machine."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The rows: each workload with its limit and its target, and what the rounds gave.
+"""Result rows: each workload with its baseline, its target and its measurements.
 
-A row holds every run's measurement; what is read off them, ratios and verdicts, is of the medians.
+Ratios and verdicts are computed from the medians of the rounds.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""A sampler of stacks that costs little: a timer's signal, and where the main thread is when Python hears of it.
+"""A low-overhead sampler of the main thread's stack, driven by a timer signal.
 
-Python hears of a signal between two of its own instructions: what is spent in C (the codec, a write to the socket) is
-noticed where that returns, so it counts for the line that called it; what the event loop spends on reading from a
-socket counts for the callback that it calls next. Each sample weighs what the thread has used of its core since the
-last one. Where that is less than half of the time that has passed, the process was waiting in between, nobody knows
-where it had been busy, and the sample is left out.
+Python handles signals between bytecode instructions. Time in C therefore counts for the calling line, and the event
+loop's socket reads count for the next callback. Each sample is weighted by the thread's CPU time since the previous
+one. If that is less than half of the elapsed time, the process was idle in between and the sample is dropped.
 """
 
 from __future__ import annotations

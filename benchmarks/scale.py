@@ -1,4 +1,4 @@
-"""What grows, and how: ``python -m benchmarks scale [PART ...]``.
+"""Measure scaling with the number of nodes and actors: ``python -m benchmarks scale [PART ...]``.
 
 * pairs: R2 between 1, 2 and 4 pairs of nodes at once, in all, against one pair.
 * actors: asks to any of 1,000, 100,000 and 1,000,000 live actors of one node.
@@ -157,8 +157,8 @@ PARTS: Mapping[str, Callable[[Sequence[int]], tuple[str, dict[str, str]]]] = {
 def main(args: list[str]) -> int:
     """Measure the parts that are named."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks scale", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {' '.join(PARTS)}; default all")
-    parser.add_argument("--sizes", help="with commas, in place of a part's own; with one part")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {' '.join(PARTS)}; default all")
+    parser.add_argument("--sizes", help="comma-separated sizes, for a single part")
     parser.add_argument("--page", type=Path, help="write the tables into this page")
     parser.add_argument("--pictures", type=Path, help="where the curves go (default: docs/pictures, with --page)")
     options = parser.parse_args(args)

@@ -1,6 +1,6 @@
-"""What membership costs: real nodes, a process each, and in virtual time the cores of as many as one likes.
+"""Measures the cost of membership, with node processes or with simulated state machines.
 
-The simulation is the one that the properties of the membership are tested in; it needs what tests need.
+The simulation comes from the property tests, and needs the test dependencies.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The processes of `scale`: ``python -m benchmarks.scale_node member|live|join …``.
 
-A member counts what its membership sends, and says each view that it installs; a line on its standard input is
-answered by its counts. What is timed is in seconds of the machine's monotonic clock, which all its processes share.
+A member counts its membership traffic, prints each view that it installs, and prints its counts for each line on stdin.
+Times are in seconds of the monotonic clock, which all processes of a machine share.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The cluster of cores that `scale` lets live in virtual time: it counts what is sent, and checks nothing.
+"""The simulated membership cluster of `scale`. It counts traffic and checks no invariants.
 
-It is the one that the properties of the membership are tested in, so it needs what tests need.
+It is based on the property tests, and needs the test dependencies.
 """
 
 from __future__ import annotations

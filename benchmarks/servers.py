@@ -1,7 +1,6 @@
 """Real PostgreSQL and Redis servers, from Debian's packages: on the loopback, each in a folder of its own.
 
-They are gone with what was in them when the block ends. Packages that are absent are installed for whoever wants that,
-if it is possible.
+The servers and their data are removed when the block ends. Missing packages are installed on request, if possible.
 """
 
 from __future__ import annotations

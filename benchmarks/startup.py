@@ -1,8 +1,8 @@
-"""How soon there is something to call: ``python -m benchmarks startup``.
+"""Measure start-up times: ``python -m benchmarks startup``.
 
-In fresh processes, several times, medians: what ``import ringcast`` adds to a bare interpreter; how soon a node that
-is alone answers an ask, from the call of `Node()` on; how soon a second node is a member, from its call on, in the
-view of the first as well as in its own. Exits with 1 if a target is missed. Below stands what the import is spent on.
+Reports medians over fresh processes: ``import ringcast`` beyond a bare interpreter, a single node from `Node()` to its
+first reply, and a second node until both views include it. Also breaks down the import time. Exits with 1 if a target
+is missed.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def packages(times: list[tuple[float, float, str]]) -> dict[str, float]:
 def main(args: list[str]) -> int:
     """Measure, and show."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks startup", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=7, help="processes of each (default 7)")
+    parser.add_argument("--rounds", type=int, default=7, help="runs per measurement (default 7)")
     parser.add_argument("--page", type=Path, help="write the table into this page")
     options = parser.parse_args(args)
     measures = {"import": imported, "core": imported_cpu, "alone": alone, "second": second}

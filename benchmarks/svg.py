@@ -1,4 +1,4 @@
-"""Curves as pictures: a few lines of SVG, for light and for dark pages."""
+"""Draws line charts as SVG, for light and dark pages."""
 
 from __future__ import annotations
 

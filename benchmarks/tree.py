@@ -1,9 +1,8 @@
-"""How soon the permanent actors of a killed node are live again: ``python -m benchmarks.tree``.
+"""Measure how soon the permanent actors of a killed node restart: ``python -m benchmarks.tree``.
 
-A node that alone hosts a class gets all its actors; then three more that host it join; then the first is
-killed. Measured from the view without it, as a bystander installs it, until the last of its actors has
-run `on_start` on a survivor. Exits with 1 if a target is missed. Processes on one machine: all of them
-share its cores.
+One node starts all the actors, three more nodes join, and the first is killed. The time runs from an observer's first
+view without that node until the last actor has run `on_start` on a survivor. All processes share one machine. Exits
+with 1 if a target is missed.
 """
 
 from __future__ import annotations

@@ -294,7 +294,7 @@ class Driver:
         elif self._is_leaving_for_expiry and not self._trust.has_ended:
             self._is_leaving_for_expiry = False
             self.change(lambda member: replace(member, leaving=False))
-            self.dissolve("the certificate of this node was renewed after its end")
+            self.dissolve("the certificate of this node was renewed after it had expired")
 
     def _open_watches(self) -> None:
         """Keep an outgoing watch connection to each member whose death this node may have to prove."""
@@ -480,7 +480,9 @@ class Driver:
                 case SelfFence(why, me):
                     self._counts["fences"] += 1
                     self._gate.shut()
-                    self._log.warning("this run of the node is over; it goes on as a new one", reason=why)
+                    self._log.warning(
+                        "this incarnation of the node has ended; the node rejoins as a new one", reason=why
+                    )
                     self._callbacks.on_fence(why, me)
                 case Persist(record, then):
                     assert self._recorder is not None, "only a node with a data_dir has a record"

@@ -295,7 +295,9 @@ class Membership:
             async with asyncio.timeout(self._profile.drain):
                 await asyncio.shield(asyncio.wrap_future(self._leaving_seen))
         except TimeoutError:
-            self._log.warning("no view that shows this node leaving; going on", after=self._profile.drain)
+            self._log.warning(
+                "no view has confirmed that this node is leaving; leaving anyway", after=self._profile.drain
+            )
 
     async def release(self) -> None:
         """Give up the lease and wait until the cluster has removed this node. All actors must have stopped.

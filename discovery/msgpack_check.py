@@ -76,7 +76,7 @@ def check_msgpack(data: bytes | memoryview, depth: int = LEVELS) -> int:
     except _msgpack.OutOfData:
         raise ValueError("it ends in the middle of a value") from None
     except ValueError as error:
-        raise ValueError(f"it is no msgpack: {error!r}") from None
+        raise ValueError(f"it is not valid msgpack: {error!r}") from None
     if depth < LEVELS:
         _look_at_depth(data, depth)
     return values

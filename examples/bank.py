@@ -1,14 +1,13 @@
-"""Accounts, and transfers that are finished although nodes are killed all the time.
+"""Bank transfers that complete even though nodes are killed.
 
     python examples/bank.py [--transfers 1000] [--kills 4]
 
 Expect four kills, each with the time at which it came, and a last line that begins with
 ``money: 2,000,000 cents before, 2,000,000 after``. Takes half a minute.
 
-A transfer is a saga: a durable actor that takes the money from one account, and then gives it to
-another one. It saves after each step how far it is, and both steps carry an idempotency key: a step
-that is repeated, since nobody knows whether it was done, is done once. A reminder, which is part of
-the saga's state, goes on with a transfer whose node was killed, also when nobody asks any more.
+A transfer is a saga: a durable actor that withdraws from one account, then deposits into another, and saves its
+progress after each step. Both steps carry an idempotency key, so a repeated step takes effect once. A reminder resumes
+a transfer whose node was killed, even if no caller is waiting.
 """
 
 from __future__ import annotations

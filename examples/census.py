@@ -468,7 +468,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Count every identifier of the standard library on several nodes.")
     parser.add_argument("--nodes", type=int, default=3, help="node processes")
     parser.add_argument("--kill", type=int, default=1, help="how many of them to kill; the last survives")
-    parser.add_argument("--limit", type=int, help="count only so many files")
+    parser.add_argument("--limit", type=int, help="maximum number of files")
     parser.add_argument("--json", action="store_true", help="print the report as one object")
     parser.add_argument("--watch", action="store_true", help="go on until Ctrl-C, to be watched on the dashboard")
     parser.add_argument("--node", metavar="CLUSTER", help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""A chat room: everybody who is in it reads a stream that lives while others post.
+"""A chat room: each member reads a stream of the messages that others post.
 
     python examples/chat.py
 

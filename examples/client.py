@@ -1,11 +1,10 @@
-"""A client outside of the cluster: it may call what its credential, and the class, allow.
+"""A client outside the cluster, limited by its credential and by the handlers that the class exposes.
 
     python examples/client.py
 
-Expect the shop's process to take an order from this one, which is no member, and two refusals: of a
-handler that is closed to clients, and of one that the credential leaves out. All is on this machine; on
-others the three steps are the same: ``ringcast secret new``, nodes with the secret, and ``ringcast
-secret issue`` for those who are to call and not to have it.
+Expect one accepted order and two refusals: one handler is not exposed, and the credential does not allow the other. On
+several machines the steps are the same: run ``ringcast secret new``, start the nodes with the secret, and run
+``ringcast secret issue`` for each client.
 """
 
 from __future__ import annotations

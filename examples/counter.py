@@ -2,8 +2,8 @@
 
     python examples/counter.py
 
-Expect ``2``, ``3``, then ``0 1 2``, and the end of the program. Start it twice, with a longer
-life, and both would share the one counter: its key decides on which node it lives.
+Expect ``2``, ``3``, then ``0 1 2``. Two copies of this program running at the same time would share the counter: its
+key decides which node hosts it.
 """
 
 from __future__ import annotations

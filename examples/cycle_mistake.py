@@ -2,10 +2,9 @@
 
     python examples/cycle_mistake.py
 
-Expect ``CallCycle`` at once, naming the actors, instead of a call that waits until its time is
-over; then ``the log of Left: ['told']``. An actor handles one message at a time: while Left waits
-for the answer of Right, Right would wait for Left. The ways out: tell and do not wait, as the second
-try does, or mark a handler that may run meanwhile with ``@handler(reentrant=True)``.
+Expect an immediate ``CallCycle`` that names the actors, then ``the log of Left: ['told']``. An actor handles one
+message at a time, so Left and Right would wait for each other. To fix that, use `tell`, as the second attempt does, or
+mark the handler with ``@handler(reentrant=True)``.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A supervision tree: what fails is started again, with what depends on it, while callers wait.
+"""A supervision tree restarts a failed actor and its dependents, while callers wait.
 
     python examples/supervision.py
 
-Expect the shop to come up in order; the cache to fail, and the web, which was started after it, to be
-taken along; and then a database that is away for a while: it is retried, and a page that was asked
-for meanwhile is served as soon as it is back. The log on stderr names each restart, and why.
+Expect the shop to start in order. The cache then fails and restarts together with the web actor, which was started
+after it. Finally the database is down for a while, and a page requested meanwhile is served once it is back. The log on
+stderr gives the reason for each restart.
 """
 
 from __future__ import annotations

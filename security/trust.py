@@ -293,7 +293,7 @@ class Trust:
             raise HandshakeRefused(f"the TLS handshake negotiated {agreed!r}, but this connection is {ALPN[channel]!r}")
         der = connection.getpeercert(True)
         if der is None:
-            raise HandshakeRefused("it has shown no certificate")
+            raise HandshakeRefused("the peer presented no certificate")
         identity = admitted(der, channel, self.cluster, expected)
         if identity.role == NODE and self.was_issued(identity):  # client connections track their own expiry
             self._expiries.add(identity.until + LEEWAY)
@@ -346,7 +346,7 @@ class Trust:
         if now > self._identity.until and self.is_issued and not self._expiry_logged:
             self._expiry_logged = True
             self._log.error(
-                "the certificate of this node has ended, so others close their connections to it: issue it anew, into "
+                "the certificate of this node has expired, so others close their connections to it: reissue it into "
                 "the same file (`ringcast secret issue --out FILE`)"
             )
 
@@ -409,7 +409,7 @@ _MEANINGS = {
     "UNKNOWN_CA": "it refuses this side's certificate: it has another secret",
     "CERTIFICATE_EXPIRED": "it refuses this side's certificate, which has expired there: compare the clocks",
     "BAD_CERTIFICATE": "it refuses this side's certificate",
-    "CERTIFICATE_REQUIRED": "it wants a certificate, and this side has shown none",
+    "CERTIFICATE_REQUIRED": "the peer requires a certificate, and this side sent none",
     "UNSUPPORTED_CERTIFICATE": "it refuses this side's certificate, which is for another purpose",
     "NO_APPLICATION_PROTOCOL": "it does not speak this protocol",
     "WRONG_VERSION_NUMBER": "it does not speak TLS: is it another program, or a node with tls=False?",

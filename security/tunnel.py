@@ -36,7 +36,7 @@ LINGER = 1.0
 STALLED = 10.0
 """Seconds without write progress before a closing connection is aborted: the peer may never read again."""
 
-CUT = "it ended without a goodbye: its process was killed, or the network cut the connection"
+CUT = "the connection ended without a TLS shutdown: the peer was killed, or the network cut the connection"
 """The error message for EOF without ``close_notify``."""
 
 _IN_CLEAR = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
@@ -113,7 +113,9 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         if self._got_close_notify:
             exc = None  # our close_notify causes a harmless reset if the peer has already closed
         elif exc is None and not self._is_open:
-            exc = ConnectionAbortedError("the TLS handshake was broken off: is it another program, or with tls=False?")
+            exc = ConnectionAbortedError(
+                "the TLS handshake was broken off: is it another program, or a node with tls=False?"
+            )
         elif exc is None and self._was_cut:
             exc = ConnectionResetError(CUT)
         self._end(exc)

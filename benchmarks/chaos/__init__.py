@@ -1,1 +1,1 @@
-"""Real processes under real faults, and what their users notice: ``make chaos``."""
+"""Fault injection with real processes: ``make chaos``."""

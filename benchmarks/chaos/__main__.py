@@ -1,9 +1,8 @@
-"""What users notice when nodes die, stop, leave, join and part: ``make chaos``.
+"""Measure what callers see when nodes die, pause, leave, join or are partitioned: ``make chaos``.
 
-Five nodes as processes on the loopback, with the numbers of a LAN, or on a LAN of network namespaces
-where packets have to be lost (root, ``ip``, ``nft``). ``python -m benchmarks.chaos a g`` runs some of the
-scenarios, ``--rounds 5`` changes how often each does what it does, ``--quick`` does little of
-everything. Exits with 1 if a target is missed. The whole takes most of an hour.
+Five node processes run with the LAN profile on the loopback. Scenarios that drop packets use network namespaces (root,
+``ip``, ``nft``). ``python -m benchmarks.chaos a g`` selects scenarios. Exits with 1 if a target is missed. A full run
+takes most of an hour.
 """
 
 from __future__ import annotations
@@ -105,9 +104,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     names = "; ".join(f"{name}: {scenario.what}" for name, scenario in SCENARIOS.items())
     parser.add_argument("scenarios", nargs="*", metavar="NAME", help=f"default all. {names}")
-    parser.add_argument("--rounds", type=int, help="how often, or for how many seconds, instead of the default")
-    parser.add_argument("--quick", action="store_true", help="little of everything")
-    parser.add_argument("--markdown", action="store_true", help="the table as docs/chaos.md has it")
+    parser.add_argument("--rounds", type=int, help="repetitions, or seconds, of each scenario")
+    parser.add_argument("--quick", action="store_true", help="run a short version of each scenario")
+    parser.add_argument("--markdown", action="store_true", help="print a Markdown table")
     given = parser.parse_args()
     if unknown := set(given.scenarios) - SCENARIOS.keys():
         parser.error(f"there is no {', '.join(sorted(unknown))}")

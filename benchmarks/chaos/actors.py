@@ -1,11 +1,10 @@
-"""The actors of the node processes, and what each process remembers of them.
+"""The actors of the chaos scenarios, and each process's record of their calls.
 
-A `Worker` says of each turn where, in which activation and when it ran; clocks are the machine's own
-monotonic one, which all processes share, also those in namespaces. A process lists the calls that it
-has handled, so that what was lost or done twice can be counted afterwards.
+A `Worker` reports the node, activation and monotonic time of each turn; all processes share that clock. Each process
+lists the calls that it has handled, so that lost and duplicate calls can be counted.
 
-A worker that `shows` tells a `Collector` again and again that it lives: these are the effects that a
-stale activation must not let out. The collector stays on the node that started it.
+A worker that `shows` sends heartbeats to a `Collector`, which a stale activation must not be able to do. The collector
+stays on the node that started it.
 """
 
 from __future__ import annotations

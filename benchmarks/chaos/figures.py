@@ -1,4 +1,4 @@
-"""Figures: what was measured, what was to be, and how they are read off what the nodes say."""
+"""Measured figures with their targets, and helpers that compute them from the nodes' reports."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a node process asks of the workers: until each answers, or so many times a second.
+"""Load generators that run in a node process.
 
-`answers` is the client that retries: an ask is given up after `ATTEMPT`, and repeated after `PAUSE`.
-`Asks` do not retry; each is sent when its time has come, whether or not earlier ones were answered.
+`answers` retries: an ask times out after `ATTEMPT` and is repeated after `PAUSE`. `Asks` sends at a fixed rate, without
+retrying or waiting for replies.
 """
 
 from __future__ import annotations

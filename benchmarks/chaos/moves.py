@@ -1,7 +1,6 @@
-"""Nodes leave and join while the actors are asked: nothing fails, nothing is lost, and how long it takes.
+"""Measures pauses and checks that no call fails while nodes leave and join.
 
-The asks come from a member that hosts nothing and stays. What it has told must be handled exactly once;
-so must be what it has asked.
+The caller is a member that hosts nothing and stays. Each of its asks and tells must be handled exactly once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What goes wrong on a LAN of namespaces: packets are dropped by nftables, cables are unplugged.
+"""Network faults between namespaces: nftables drops packets, or a link goes down.
 
 A host has one table of its own; each function here replaces it, and `heal` removes it.
 """

@@ -1,4 +1,4 @@
-"""A LAN of five falls apart into three and two, and is healed."""
+"""Partitions five nodes into three and two, then heals the network."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What durable state costs: asks that are saved, beside the bare statement; and actors that are idle.
+"""Measures durable asks against a bare SQL statement, and the memory of idle durable actors.
 
-The bare statement is `INSERT … ON CONFLICT` of a state of the same size, on a connection and a file of its own with
-the same pragmas, in turn with the actors: each round has a ratio of its own, and the median is told.
+The statement is an `INSERT … ON CONFLICT` of a state of the same size, on a separate file with the same pragmas. It
+alternates with the actors, and the result is the median of the rounds' ratios.
 """
 
 from __future__ import annotations

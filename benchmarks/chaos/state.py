@@ -1,12 +1,9 @@
-"""Durable actors under kills and stops: five processes of one cluster on one store, and what is in it afterwards.
+"""Checks durable state while five processes that share a store are killed and paused.
 
-Each process writes to all actors, each operation with an idempotency key and until it is done. What was
-acknowledged was printed by its writer. At the end a node of its own reads every actor: its operations must hold each
-acknowledged one, and none twice; the epochs that wrote them must only have grown.
+Each process writes to all actors, retries with idempotency keys, and prints each acknowledged operation. At the end a
+new node reads every actor: each acknowledged operation must be there exactly once, and epochs must never decrease.
 
-Registers are judged beside that: each actor also keeps how many operations there were when each was applied, as it
-was answered. Operations of one actor are applied one after the other, so the answers of one writer must grow, and no
-two operations have the same.
+Each reply also gives the operation's position in its actor. Positions must be unique, and must grow for each writer.
 """
 
 from __future__ import annotations

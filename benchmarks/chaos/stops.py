@@ -1,7 +1,7 @@
-"""Nodes that stand still for a while: their process, their event loop, or their interpreter.
+"""Pauses a node's process, event loop or interpreter, and checks for stale effects.
 
-Workers of the node show themselves all the time to a collector on another node, which writes down when
-an effect of which epoch arrived. Once a later activation has shown itself no earlier one may.
+The node's workers send heartbeats to a collector on another node, which records their epochs. No heartbeat of an older
+activation may follow one of a newer activation.
 """
 
 from __future__ import annotations

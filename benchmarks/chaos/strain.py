@@ -1,4 +1,4 @@
-"""Busy processors, lost datagrams, no datagrams at all: nobody is evicted. And what an idle node costs."""
+"""Checks that CPU load and datagram loss evict no node, and measures the cost of an idle node."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Writes that must not commit, and writes that must not be lost: what each store does with stale ones, and what is
-left of SQLite's file when the power is cut between any two steps of a commit.
+"""Checks that stores reject stale writes, and that SQLite loses no commit in a simulated power cut.
 
-A disk has what was synced and, of what was written since, any blocks. SQLite's log is synced at each commit; pages
-that are copied back are written in place and synced, and only then is the log written over from its start. So a cut
-is made by mixing blocks of what the files held before and after a step.
+After a power cut, a disk holds all synced data and any subset of the later blocks. SQLite syncs its WAL at each commit,
+and reuses the WAL only after a checkpoint is synced. A cut is therefore simulated by mixing the files' blocks from
+before and after one step.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def medians(rounds: int, *measurements: Callable[[], float]) -> list[float]:
 def main(arguments: list[str]) -> int:
     known = [module.name for module in pkgutil.iter_modules(__path__) if not module.name.startswith("_")]
     parser = argparse.ArgumentParser(prog="python -m benchmarks compute", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {' '.join(known)}; default all")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {' '.join(known)}; default all")
     parser.add_argument("--rounds", type=int, default=5, help="runs of each (default 5)")
     parser.add_argument("--scale", type=float, default=1.0, help="share of the work, 0.05 for a quick look")
     options = parser.parse_args(arguments)

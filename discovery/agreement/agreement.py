@@ -17,7 +17,7 @@ must come from one clock that keeps counting while the machine is suspended.
 
 References:
     Lamport. "Paxos Made Simple". 2001.
-    docs of the protocol: "Views", "Birth and merge of lineages", "Quorum lost for good".
+    docs/agreement.md, "Views" and "Joining and merging".
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ earlier lease.
 
 References:
     Gray, Cheriton. "Leases". SOSP 1989, section 3.1 (clocks).
-    docs of the protocol: "Leases".
+    docs/agreement.md, "Leases".
 """
 
 from __future__ import annotations

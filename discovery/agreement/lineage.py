@@ -356,7 +356,7 @@ class LineageState:
         if self._depart_by is not None:
             self.has_departed = True
         elif was_member or held is None or held.incarnation >= self.me.incarnation:
-            self.ending = "the others went on without this node"
+            self.ending = "the other members removed this node from the view"
         return [*ended, *self.voting.persist()]
 
     def _start_as_member(self, now: float) -> list[Effect]:

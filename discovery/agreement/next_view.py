@@ -11,7 +11,7 @@ death, and the members that this voter has frozen. Three rules apply:
   admitted.
 
 References:
-    docs of the protocol: "Voter state", "Who proposes", "Leave".
+    docs/agreement.md, "Views".
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ Ringcast's own classes appear in no record either. They form two groups, of the 
 With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
 
 References:
-    docs of the protocol: "Terms" (group, partition) and "Quorum lost for good, and split brain".
+    docs/agreement.md, "Hand-off".
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ in a later view.
 The runtime drains the activations, and separately checks the lease before each turn and each effect.
 
 References:
-    docs of the protocol: "Hand-off".
+    docs/agreement.md, "Hand-off".
 """
 
 from __future__ import annotations

@@ -186,7 +186,7 @@ class Links:
         """
         identity = self.trust.peer(connection, MEMBERSHIP)
         if not self.trust.accepts(identity):  # its key was dropped during the handshake
-            raise HandshakeRefused(f"{identity} has shown a certificate by a key of the secret that was dropped")
+            raise HandshakeRefused(f"{identity} presented a certificate signed by a key that was dropped")
         return identity
 
     def proved(self, link: Link) -> None:

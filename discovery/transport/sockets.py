@@ -138,7 +138,7 @@ def advertised_address(bound: Bound, advertise: str | None) -> str:
     except ValueError as error:
         raise ConfigError(f"advertise={advertise!r}: {error}; {takes}") from error
     if is_wildcard(host):
-        raise ConfigError(f"advertise={advertise!r} is no address that can be dialled; {takes}")
+        raise ConfigError(f"advertise={advertise!r} is not an address that can be dialled; {takes}")
     return join_address(host, port or bound.port)
 
 

@@ -137,7 +137,7 @@ class Ownership:
         self._paused.pop(cell, None)
         if partition >= 0:
             share = cell.kind.share
-            assert share is not None, "it was counted there"
+            assert share is not None, "the activation was counted in this partition"
             if not self._left and not self._ended:
                 self._lease_watch.loop.call_soon(self._release_counts)
             self._left.append((share, partition))
@@ -282,8 +282,8 @@ def check_not_fenced(cell: Cell) -> None:
     if cell.retiring == FENCED:
         raise Unreachable(
             f"{cell.name} is over: node {cell.host.node_id} was declared lost, or has moved to another cluster of its "
-            f"name, and ended its activations; another node may have taken the actor over, so what this one still "
-            f"asks, tells or starts is not done",
+            f"name, and ended its activations; another node may have taken the actor over, so this activation "
+            f"can no longer ask, tell or spawn",
             certainty=NOT_SENT,
             actor=cell.name,
             node=cell.host.node_id,

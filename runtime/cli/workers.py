@@ -77,7 +77,7 @@ class Workers:
             self._never_ready = 0 if was_ready else self._never_ready + 1
             if self._never_ready >= ATTEMPTS:
                 self._gave_up = True
-                self._log.critical("workers end before they are ready, so all stop", attempts=ATTEMPTS)
+                self._log.critical("workers exit before they are ready; stopping all of them", attempts=ATTEMPTS)
                 self._stop()
                 return
             if was_ready and loop.time() - begun > STEADY:

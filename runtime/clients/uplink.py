@@ -370,7 +370,7 @@ class Uplink:
             HandshakeRefused: If the peer is not a node of this cluster, or does not serve clients.
         """
         if tls.selected_alpn_protocol() != ALPN[CLIENTS]:
-            raise HandshakeRefused("it does not take clients: is it an older node?")
+            raise HandshakeRefused("the node does not accept clients: is it an older node?")
         der = tls.getpeercert(True)
         assert der is not None, "TLS has verified it"
         identity = identity_of(der)

@@ -180,7 +180,7 @@ def _call(cls: type[Any], values: Values, positional: int = 0) -> Any:
         elif name not in values and parameter.default is parameter.empty:
             raise CodecError(
                 f"a {wire_name(cls)} cannot be made of what a client has sent: its constructor takes {name!r}, which "
-                f"did not come: have clients send plain values"
+                f"is missing: have clients send plain values"
             )
         elif kind is inspect.Parameter.POSITIONAL_ONLY:
             args.append(values.pop(name, parameter.default))

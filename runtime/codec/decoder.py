@@ -320,7 +320,7 @@ class Decoder:
 
     def _received_buffer(self, number: Any) -> memoryview:
         if not 0 <= number < len(self._received):
-            raise CodecError(f"buffer {number!r} of the frame did not come with it")
+            raise CodecError(f"buffer {number!r} of the frame is missing")
         return memoryview(cast("bytes", self._received[number])).cast("B")
 
     def _bytes_apart(self, number: Any) -> object:

@@ -322,7 +322,7 @@ def _set_default(record: object, field: dataclasses.Field[Any]) -> None:
     elif not field.init:
         return  # the field was unset at the sender too
     else:
-        raise CodecError(f"field {field.name!r} of {wire_name(type(record))} did not come and has no default")
+        raise CodecError(f"field {field.name!r} of {wire_name(type(record))} is missing and has no default")
     object.__setattr__(record, field.name, value)
 
 
@@ -356,7 +356,7 @@ def _model(cls: type[Any], content: dict[str, Any]) -> object:
     for name, field in cast("Any", cls).model_fields.items():
         if name not in fields:
             if field.is_required():
-                raise CodecError(f"field {name!r} of {wire_name(cls)} did not come, and has no default")
+                raise CodecError(f"field {name!r} of {wire_name(cls)} is missing and has no default")
             fields[name] = field.get_default(call_default_factory=True)
     model: Any = cast("Any", cls).__new__(cls)
     model.__setstate__(content)

@@ -443,7 +443,7 @@ class DurableCell(Cell):
             await self._node_store.write(write, first)
         except StoreError as error:
             self._is_stale = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
-            what = f"{self.name} could not save what it did: {error.args[0]}"
+            what = f"{self.name} could not save its changes: {error.args[0]}"
             if error.certainty is NOT_SENT:
                 what += ". The turn is undone: the call can be made again"
             raise self._failure(what, type(error), error.certainty) from error

@@ -51,7 +51,7 @@ class InlineSave:
         runner.kept_for = None
         transaction = cell.transaction
         assert transaction is not None, "the turn lasts until it is saved"
-        assert cell.current is not None, "and is the running one"
+        assert cell.current is not None, "the saved turn is the running turn"
         if written is not None and written.outcome is Outcome.COMMITTED and not transaction.has_effects:
             sink, number = cell.current[3], cell.current[4]
             cell.saved(self._write)

@@ -143,7 +143,7 @@ class NodeStore:
                 return
             except StoreError as error:
                 if monotonic() + wait > end:
-                    what = f"node {self._host.node_id} did not start, for its store is"
+                    what = f"node {self._host.node_id} did not start, because its store is"
                     from .store_use import is_refusal
 
                     if is_refusal(error):

@@ -89,4 +89,4 @@ def _key(plain: Any) -> Any:
         case str() | int():
             return plain
         case _:
-            raise ValueError(f"{plain!r} is no part of a key")
+            raise ValueError(f"{plain!r} cannot be part of a key")

@@ -103,7 +103,7 @@ class StateForm:
         except _MigrateRaised as error:
             cause = error.__cause__
             raise StoreError(
-                f"{where}: migrate raised {type(cause).__name__}: {cause}; mend it", certainty=NOT_SENT
+                f"{where}: migrate raised {type(cause).__name__}: {cause}; fix `migrate`", certainty=NOT_SENT
             ) from cause
         except Exception as error:  # whatever a constructor or `migrate` raises
             why = str(error) if isinstance(error, CodecError) else f"{type(error).__name__}: {error}"
@@ -131,7 +131,7 @@ class StateForm:
         if self._code is None:
             return content
         if not isinstance(content, dict):
-            raise CodecError("the stored state is no record")
+            raise CodecError("the stored state is not a record")
         self._refuse_unknown(self._by_name(content))
         return put_together_record(self._code, self._kind, content)
 

@@ -41,6 +41,8 @@ class Use(Protocol):
 
 
 class FileUse:
+    """The `Use` of a store file, held through a file lock."""
+
     def __init__(self, slot: Slot, user: Callable[[], StoreUser]) -> None:
         self._slot = slot
         self._user = user

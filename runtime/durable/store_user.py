@@ -132,13 +132,13 @@ class StoreUser:
     def refusal(self, other: StoreUser) -> str:
         """Return why this node must not use the store of the other, and what to do."""
         if self.looks == NOBODY:
-            why = "this node looks for no others (discovery=[]), so it is no member there"
+            why = "this node looks for no others (discovery=[]), so it cannot join that cluster"
         elif self.cluster != other.cluster:
             why = f"this node is of cluster {self.cluster!r}"
         elif other.looks == NOBODY:
             why = "that node looks for no others (discovery=[]), so the two will never be members of one cluster"
         else:
-            why = "this node has another secret, so it is no member there"
+            why = "this node has another secret, so it cannot join that cluster"
         where = f" (process {other.pid} on {other.host})" if other.pid else ""
         rows = f", which has rows of {self.actor}, too" if self.actor else ""
         return (

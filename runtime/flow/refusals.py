@@ -21,7 +21,7 @@ def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
 def crowded_out(actor: str, method: str, node: str, waiting: int) -> MailboxFull:
     """Return the error for a message dropped from a mailbox where it would have timed out."""
     return MailboxFull(
-        f"{actor} has more to do than it can: {method} was taken out of its mailbox, with {waiting} more waiting there "
+        f"{actor} is overloaded: {method} was taken out of its mailbox, with {waiting} more waiting there "
         f"and little of its time limit left; send less, give it more time, or split the actor",
         certainty=NOT_SENT,
         actor=actor,

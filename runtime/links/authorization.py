@@ -111,11 +111,11 @@ class Guard:
             verdict: object = self._authorize(caller, actor, method)
         except Exception as error:
             self._log.error("authorize failed, so the call was refused", caller=str(caller), exc_info=error)
-            verdict = "it failed; the node's log says why"
+            verdict = "the hook failed; the node's log says why"
         if verdict is not True:
             if verdict is not False and not isinstance(verdict, str):
                 self._log.error("authorize returned neither True, False nor a reason", returned=repr(verdict)[:200])
-                verdict = "it gave no answer; the node's log says more"
+                verdict = "the hook returned an invalid result; see the node's log"
             reason = f": {verdict}" if verdict else ""
             raise NotAllowed(f"{actor}.{method}: authorize refused {caller.role} {caller.name}{reason}")
 
@@ -258,13 +258,13 @@ class LimitedFilter(HookFilter):
         if code == wire.FOR_CLIENT:  # a limited node could name any client
             self._refuse(
                 frame,
-                NotAllowed(f"{self._credential_name} is limited: it may not call for clients, who can dial others"),
+                NotAllowed(f"{self._credential_name} is limited: it may not call for clients; connect to another node"),
             )
             return False
         if code == wire.REQUEST_X:
             meta = frame[6]
             if meta[4] not in (None, link.peer):
-                link.log.warning("a limited node sent a call on for another node, which it may not")
+                link.log.warning("a limited node may not forward another node's call")
                 return False
             if meta[6] is not None:  # prefix its idempotency keys, so it cannot read replies cached for other callers
                 meta[6] = f"node {self._caller.name}: {meta[6]}"

@@ -120,7 +120,7 @@ class Call(asyncio.Future[Any]):
 
     def refuse(self, wire: list[Any], link: Link | None) -> None:
         """Fail the call with an error in wire format. `link` is its source, or None for this node."""
-        assert link is not None, "errors of this node come as themselves, but for calls of clients"
+        assert link is not None, "local errors have a wire form only in calls of clients"
         self.fail(link.incoming.blamed(self, error_from_wire(wire, link.codec)))
 
     def reader(self) -> Reader | None:

@@ -88,7 +88,7 @@ class CertificateRenewal:
         """
         state = self._renewals.get(connection)
         if state is None or not secrets.compare_digest(state.own_token.encode(), str(hello.get("renews")).encode()):
-            raise HandshakeRefused("it has shown a new certificate for a connection that is not there")
+            raise HandshakeRefused("the peer presented a new certificate for an unknown connection")
         state.presented = self._trust.certificate
         return state.peer_token
 
@@ -128,10 +128,10 @@ class CertificateRenewal:
                 finally:
                     writer.close()
         except (asyncio.IncompleteReadError, ValueError) as error:
-            raise HandshakeRefused(f"node {node_id} did not take a new certificate: {error}") from None
+            raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {error}") from None
         finally:
             state.retry_at = monotonic() + RETRY_INTERVAL
         if answer.get("renews") != state.own_token:
-            raise HandshakeRefused(f"node {node_id} did not take a new certificate: {answer.get('refused')!r:.300}")
+            raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {answer.get('refused')!r:.300}")
         state.presented = presented
         return identity, answer

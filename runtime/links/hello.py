@@ -94,7 +94,7 @@ class Handshake:
             raise HandshakeRefused(f"the peer says: {hello['refused']}")
         node = hello.get("node")
         if not isinstance(node, str):
-            raise HandshakeRefused(f"it says that it is node {node!r}, which is no node's id")
+            raise HandshakeRefused(f"it says that it is node {node!r}, which is not a valid node id")
         protocol = hello.get("protocol")
         if not (
             isinstance(protocol, list)
@@ -121,9 +121,11 @@ class Handshake:
             )
         if identity is not None and self._trust.is_over(identity):  # by this node's clock; TLS uses the system's
             self._on_expired(node)
-            raise HandshakeRefused(f"the certificate of {identity} has ended; `ringcast secret issue` makes a new one")
+            raise HandshakeRefused(
+                f"the certificate of {identity} has expired; `ringcast secret issue` makes a new one"
+            )
         if identity is not None and not self._trust.accepts(identity):  # the handshake started before the rotation
-            raise HandshakeRefused(f"{identity} has shown a certificate by a key of the secret that was dropped")
+            raise HandshakeRefused(f"{identity} presented a certificate signed by a key that was dropped")
         self.check_pinned(node, identity)
 
     def check_pinned(self, node_id: str, identity: Identity | None) -> None:

@@ -506,10 +506,10 @@ class Link(Outbound):
 
     def _learn_message(self, number: int, class_name: str, name: str, streams: bool, blob: bytes | None) -> None:
         if len(self.messages) >= wire.DEFINITIONS:
-            raise CodecError(f"it has defined {len(self.messages)} messages, as many as one connection may")
+            raise CodecError(f"the peer has defined {len(self.messages)} messages, as many as one connection may")
         if not (isinstance(class_name, str) and isinstance(name, str)) or max(len(class_name), len(name)) > NAME_MAX:
             raise CodecError(
-                f"it has defined a message whose name is not a string, or longer than {NAME_MAX} characters"
+                f"the peer has defined a message whose name is not a string, or longer than {NAME_MAX} characters"
             )
         try:
             kind = self._learn(class_name, blob)

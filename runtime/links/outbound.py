@@ -408,7 +408,7 @@ class Outbound:
         """Send an error reply that is already in wire format."""
         frame = self.pack([wire.ERROR, number, error])
         if len(frame) >= wire.PIECE_BYTES and self.is_up and (refused := self.too_large(len(frame))) is not None:
-            short = CallError(f"it was answered with an error that cannot travel: {refused}")
+            short = CallError(f"the handler's error cannot travel: {refused}")
             frame = self.pack([wire.ERROR, number, self._packed_error(short)])
         self._send_next(number, frame, [], is_effect=False)
 

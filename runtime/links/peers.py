@@ -181,9 +181,9 @@ class Peers:
             if identity is None:
                 continue
             if self.trust.is_over(identity):
-                why = f"the credential of {identity} has ended"
+                why = f"the credential of {identity} has expired"
             elif link.peer not in self._known and not self.trust.accepts(identity):
-                why = f"{identity} is no member, and its certificate is by a key of the secret that was dropped"
+                why = f"{identity} is not a member, and its certificate was signed by a key that was dropped"
             else:
                 if link.peer in self._known and self._renewals.is_due(connection, identity):
                     self.host.background(self._renew(link, connection))
@@ -216,7 +216,7 @@ class Peers:
         """
         link = self.links.get(str(hello["node"]))
         if link is None or link.connection is None or connection.identity is None:
-            raise HandshakeRefused("it has shown a new certificate for a connection that is not there")
+            raise HandshakeRefused("the peer presented a new certificate for an unknown connection")
         answer = self._hello(link.peer) | {"renews": self._renewals.answer(link.connection, hello)}
         self._switch_certificate(link, link.connection, connection.identity, hello)
         assert connection.transport is not None
@@ -509,7 +509,7 @@ class Peers:
         await self.wait_until_sent()
         for link in self.links.values():
             for parcel in link.backlog:
-                self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could send it on")
+                self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could forward the message")
             link.backlog.clear()
         self._stopped = True
         for dial in list(self._dials.values()):

@@ -224,7 +224,7 @@ class Control:
                 return {}
             case "dissolve":
                 audit("node dissolved", node=self._node.id, who=who, address=asker, by=request.get("by"))
-                self._membership.dissolve("an operator has given the lineage up")
+                self._membership.dissolve("an operator dissolved the lineage")
                 return {}
             case "status":
                 return self._status()

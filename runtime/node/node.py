@@ -646,7 +646,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         elif channel == CONTROL:
             self._host.background(self._control.serve(sock))
         else:
-            assert channel == CLIENTS, "the membership passes on no other"
+            assert channel == CLIENTS, "the membership hands over only known channels"
             self._host.background(self._parts.gateway.accept(sock))
 
     def _membership_failed(self, error: BaseException) -> None:
@@ -705,7 +705,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             try:
                 has_changed = self._trust.refresh()
             except Exception as error:  # keep the current keys, whatever is wrong with the file
-                self._log.error("a file of the secret or of a certificate could not be followed", exc_info=error)
+                self._log.error("the secret or certificate file could not be reloaded", exc_info=error)
                 continue
             if has_changed:
                 self._membership.refresh()

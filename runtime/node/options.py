@@ -102,7 +102,7 @@ def options(
     take_secret()  # first, so that the secret leaves the environment even if another option is invalid
     cluster = cluster if cluster is not None else variable("RINGCAST_CLUSTER", environment) or "default"
     if not isinstance(cluster, str) or not 0 < len(cluster) <= 100 or not cluster.isprintable():
-        raise ConfigError(f"cluster={cluster!r}: it takes a name of 1 to 100 characters that can be read")
+        raise ConfigError(f"cluster={cluster!r}: it takes a name of 1 to 100 printable characters")
     listen = listen if listen is not None else variable("RINGCAST_LISTEN", environment) or "127.0.0.1:0"
     if not isinstance(listen, str) or ":" not in listen:
         raise ConfigError(f'listen={shown(listen)}: it takes "host:port" or "host:first-last", such as "127.0.0.1:0"')

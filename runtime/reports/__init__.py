@@ -1,1 +1,1 @@
-"""What a node reports about itself, and the cluster-wide views that commands, metrics and the dashboard show."""
+"""Reports from each node, and the cluster-wide summaries that commands, metrics and the dashboard show."""

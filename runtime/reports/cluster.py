@@ -12,7 +12,7 @@ from .validation import validator
 
 T = TypeVar("T")
 
-_UNKNOWN_REQUEST = ("knows no verb", "the request is wrong: it asks for")
+_UNKNOWN_REQUEST = ("does not support the operation", "the request is wrong: it asks for")
 """How release 0.1 refuses these requests, on a link and on the control channel."""
 
 

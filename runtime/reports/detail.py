@@ -1,4 +1,4 @@
-"""What one node knows about one actor: where it belongs, why, and what it is doing. Nothing is activated."""
+"""Describes one actor without activating it: its node, the reason for that placement, and its current activity."""
 
 from __future__ import annotations
 

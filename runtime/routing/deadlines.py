@@ -181,7 +181,7 @@ class Deadlines:
     def _timed_out(self, call: Call, place: str) -> CallTimeout:
         return CallTimeout(
             f"{call.route.name}.{call.message.name} did not answer within its time limit; give it more with "
-            f"using(ref, timeout=…), or see with `ringcast doctor` whether its node is well",
+            f"using(ref, timeout=…), or see with `ringcast doctor` whether its node is healthy",
             certainty=MAYBE_EXECUTED,
             actor=call.route.name,
             method=call.message.name,
@@ -213,7 +213,7 @@ def not_taken(route: Route, message: Message, node_id: str) -> CallError:
 def not_in_time(route: Route, message: Message, load: RemoteLoad, left: float, node_id: str) -> MailboxFull:
     """Return the error for an ask that is refused because too many calls are ahead of it."""
     return MailboxFull(
-        f"{route.name} has more to do than it can: {message.name} was not sent, for {load.ahead} calls of this node "
+        f"{route.name} is overloaded: {message.name} was not sent, because {load.ahead} calls of this node "
         f"are ahead of it, which take about {load.wait:.2g} s, and its limit is over in {max(left, 0.0):.2g} s; send "
         f"less, give it more time, or split the actor",
         certainty=NOT_SENT,
@@ -227,7 +227,7 @@ def not_in_time(route: Route, message: Message, load: RemoteLoad, left: float, n
 def no_room_in_time(route: Route, message: Message, load: RemoteLoad, limit: float, node_id: str) -> MailboxFull:
     """Return the error for a tell that is refused because too many already wait for mailbox space."""
     return MailboxFull(
-        f"{route.name} has a full mailbox: {message.name} was not sent, for {load.ahead} messages of this node wait "
+        f"{route.name} has a full mailbox: {message.name} was not sent because {load.ahead} messages of this node wait "
         f"for room there, which takes about {load.wait:.2g} s, and its limit is {limit:.2g} s; send less, give it "
         f"more time, or split the actor",
         certainty=NOT_SENT,

@@ -369,7 +369,9 @@ class Incoming:
         """Run a node-to-node call and send its reply."""
         run = self.verbs.get(verb)
         if run is None:
-            link.fail(number, CallError(f"node {self.node_id} knows no verb {verb!r}", certainty=NOT_SENT))
+            link.fail(
+                number, CallError(f"node {self.node_id} does not support the operation {verb!r}", certainty=NOT_SENT)
+            )
             return
 
         async def answer() -> None:

@@ -56,7 +56,7 @@ class NodeCalls:
         if node == self._node_id:
             return await self.verbs[verb](*args)
         if node not in self._kinds.members:
-            raise Unreachable(f"node {node} is no member of the cluster", certainty=NOT_SENT, node=node)
+            raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
         router = self._router
         number = router.number = router.number + 1
         route = router.routes.to(SYSTEM, node, node)

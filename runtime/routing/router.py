@@ -284,7 +284,7 @@ class Router:
             call.deadline = deadline
         else:
             if once is not None:
-                raise TypeError("a stream takes no idempotency key: it has no one reply to remember")
+                raise TypeError("a stream takes no idempotency key: there is no single reply to store")
             call = StreamCall(loop=self.loop)
             call.stream = weakref.ref(stream)
             call.deadline = math.inf
@@ -485,7 +485,7 @@ class Router:
     ) -> int:
         """Send a stream request and return its call number."""
         call = self._ask(ref, self.aim(ref, message), message, args, kwargs, stream)
-        assert isinstance(call, Call), "a stream is no turn that begins at once"
+        assert isinstance(call, Call), "a stream never runs inline"
         if not message.options.read_only:
             holder = self._holder(), stream.held
             stream.holder = holder

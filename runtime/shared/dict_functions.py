@@ -1,4 +1,4 @@
-"""How the functions of `update`, `reduce` and `filter` reach a dict's part, together with the values' type.
+"""Serializes the functions of a dict's `update`, `reduce` and `filter`, and runs them where the values are.
 
 They travel as one pickle where both nodes allow that. Otherwise only names travel, and the part accepts only functions
 that its own process has declared with `task`.

@@ -38,7 +38,7 @@ _ACCOUNT = "z"
 
 
 class Request(NamedTuple):
-    """What a node sends.
+    """A node's batch of operations for the owner.
 
     Attributes:
         number: Grows with each request of the node.
@@ -58,7 +58,7 @@ class Request(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """What one taker gets.
+    """The entries handed to one consumer.
 
     Attributes:
         key: Names the taking. Empty if nothing is held, as for a reader without a cursor.
@@ -74,7 +74,7 @@ class Grant(NamedTuple):
 
 
 class Response(NamedTuple):
-    """What the owner answers.
+    """The owner's reply to a `Request`.
 
     Attributes:
         last_put: The puts up to this number are stored. Later ones found no room.

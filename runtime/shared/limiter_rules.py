@@ -1,4 +1,4 @@
-"""How many entries a rate limiter allows, and to whom. No I/O.
+"""The state machines that divide a rate limit among the members. No I/O.
 
 The owner hands out *shares* of at most a tenth of the limit. A share counts in full until its member says how much of
 it was used, and that part counts for one more period. So no delay can put more than the limit into one period.
@@ -87,7 +87,7 @@ class Window:
 
 
 class LimiterRules(Rules):
-    """The owner's side."""
+    """The owner's state machine, which hands out shares of each limit."""
 
     def __init__(self, epoch: int) -> None:
         """Start with no limiters."""
@@ -233,7 +233,7 @@ class Allowance:
 
 
 class LimiterSeat(Seat):
-    """A member's side."""
+    """A member's state machine, which requests shares and reports their use."""
 
     def __init__(self) -> None:
         """Start with no limiters."""

@@ -1,4 +1,4 @@
-"""Who holds a lock or a place of a semaphore, and with which fence. No I/O.
+"""The state machines that grant locks and semaphore places, and issue their fencing tokens. No I/O.
 
 Each attempt to enter is a *ticket*, known by its node and number. The owner ranks tickets by arrival, and grants places
 in that order. Members report fences and ranks in the roll call, so holders and waiters outlive the owner. A place is
@@ -6,7 +6,6 @@ freed only by its member or by a view without that member.
 
 A fence is ``claim << 32 | count``. An owner's claim is at least the number of its view, and above every claim that a
 member remembers. A durable ticket also waits until the claim is above all that the store has handed out.
-
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class Places:
 
 
 class LockRules(Rules):
-    """The owner's side."""
+    """The owner's state machine, which queues tickets and grants places."""
 
     def __init__(self, epoch: int) -> None:
         """Start with no locks."""
@@ -178,7 +177,7 @@ class Ticket:
 
 
 class LockSeat(Seat):
-    """A member's side."""
+    """A member's state machine, which tracks the member's waiting and granted tickets."""
 
     def __init__(self) -> None:
         """Start with no tickets."""

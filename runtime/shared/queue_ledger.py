@@ -1,4 +1,4 @@
-"""A queue as items. Only its front is in memory, so its length affects neither a put nor a change of owner.
+"""Stores a queue as row items. Only the front is in memory, so length affects neither a put nor a change of owner.
 
 =======================  ==========================================================
 key                      value

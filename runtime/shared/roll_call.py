@@ -1,4 +1,4 @@
-"""The protocol between the owner of some names and the members that use them. No I/O.
+"""Keeps the owner of locks, limiters or topics in sync with the members, also when the owner changes. No I/O.
 
 Members hold the truth: which locks they have, which topics they read. The owner only has a copy in memory. A new owner
 therefore starts with a *roll call*, in which every member of the view reports its state, and decides nothing until all
@@ -142,7 +142,7 @@ class Rules(ABC):
 
 
 class Seat(ABC):
-    """A member's state with one owner. `now` is the member's monotonic time."""
+    """A member's side of the protocol with one owner. `now` is the member's monotonic time."""
 
     def __init__(self) -> None:
         """Start without an owner."""

@@ -1,4 +1,4 @@
-"""`Shared`: what locks, topics, queues and dicts use of their node.
+"""`Shared`: the interface through which locks, topics, queues and dicts use their node.
 
 A shared object consists of up to three pieces, all listed in `catalog` and imported on first use:
 
@@ -145,7 +145,10 @@ class Shared:
     async def _answer(self, service: str, verb: str, *args: Any) -> Any:
         run = self.service(load(SERVICES[service])).verbs.get(verb) if service in SERVICES else None
         if run is None:
-            raise CallError(f"node {self.host.node_id} knows no verb {service!r:.50} {verb!r:.50}", certainty=NOT_SENT)
+            raise CallError(
+                f"node {self.host.node_id} does not support the operation {service!r:.50} {verb!r:.50}",
+                certainty=NOT_SENT,
+            )
         return await run(*args)
 
     def snapshot(self) -> dict[str, list[dict[str, Any]]]:

@@ -1,4 +1,4 @@
-"""Which nodes publish and subscribe to a topic. No I/O; messages do not pass through here.
+"""The state machines that track a topic's publishing and subscribing nodes. They do no I/O and carry no messages.
 
 The owner gives each publishing node a numbered copy of the subscribing nodes. It confirms a subscription when all
 publishers have a copy that includes it. A new owner sends copies only after its roll call, so publishers continue with
@@ -30,7 +30,7 @@ class Listing:
 
 
 class TopicRules(Rules):
-    """The owner's side."""
+    """The owner's state machine, which sends the list of subscribing nodes to the publishers."""
 
     def __init__(self, epoch: int) -> None:
         """Start with no topics."""
@@ -115,7 +115,7 @@ class Subscribing(Protocol):
 
 
 class TopicSeat(Seat):
-    """A member's side."""
+    """A member's state machine, which registers the member as a publisher or subscriber."""
 
     def __init__(self) -> None:
         """Start with no topics."""

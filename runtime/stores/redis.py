@@ -167,7 +167,7 @@ class RedisStore:
             await self.due(0.0, None, 1)
         except StoreError as error:
             raise StoreError(
-                f"{self.name} cannot keep durable state, as a trial shows: {error.args[0]}", certainty=NOT_SENT
+                f"{self.name} cannot keep durable state, as a trial write shows: {error.args[0]}", certainty=NOT_SENT
             ) from error
         finally:
             with contextlib.suppress(StoreError):

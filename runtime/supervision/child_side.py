@@ -146,7 +146,7 @@ class ChildSide:
                 running.append(cell.current)
             if running and cell.epoch == epoch and cell.retiring is not None:
                 methods = ", ".join(envelope[0].name for envelope in running)
-                what = "turns are cancelled: their actor is to stop"
+                what = "turns are cancelled because their actor must stop"
                 self._host.log.warning(what, actor=cell.name, methods=methods, after=self._patience)
                 cell.cancel_turns()
 

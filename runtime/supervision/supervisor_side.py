@@ -165,7 +165,7 @@ class SupervisorSide:
         if spawn_state.is_orphan or event == "gone" or cell.kind.cells.get(cell.key) is not cell:
             return
         spawn_state.is_orphan = True
-        self._host.log.warning("an actor's supervisor is gone: the root stands in", actor=cell.name)
+        self._host.log.warning("an actor's supervisor is gone: the root supervises the actor now", actor=cell.name)
         self.root.add(cell.me, spawn_state.restart, is_up=event == "up")
         self._handle_event(None, self.root, cell.me, "failed" if event == "known" else event, "")
 

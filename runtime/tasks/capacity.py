@@ -1,4 +1,4 @@
-"""What tasks need, what nodes have, and how a machine's cores are divided among its nodes. Pure."""
+"""The resource demands of tasks, the capacities of nodes, and the division of a machine's cores. No I/O."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Resources(NamedTuple):
 
 
 class Hello(NamedTuple):
-    """What a node tells the other members about itself.
+    """A node's announcement of its task resources to the other members.
 
     Attributes:
         machine: Equal for nodes that compete for the same cores.
@@ -68,7 +68,7 @@ class Hello(NamedTuple):
 
 
 class Capacity(NamedTuple):
-    """What one member can run."""
+    """The resources that one member has for tasks."""
 
     resources: Resources
     labels: Mapping[str, str]
@@ -76,7 +76,7 @@ class Capacity(NamedTuple):
 
 
 class Demand(NamedTuple):
-    """What decides where a task can run."""
+    """The requirements that decide on which nodes a task can run."""
 
     needs: Resources
     labels: tuple[tuple[str, str], ...] = ()

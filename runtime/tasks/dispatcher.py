@@ -1,4 +1,4 @@
-"""`Dispatcher`: what `submit`, `map` and executors need from a node or a client."""
+"""`Dispatcher`: the interface through which `submit`, `map` and executors use a node or a client."""
 
 from __future__ import annotations
 

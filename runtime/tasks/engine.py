@@ -1,4 +1,11 @@
-"""`Engine`: creates the parts that submit and run a member's tasks, and connects them."""
+"""`Engine`: creates the parts that submit and run a member's tasks, and connects them.
+
+Waiting tasks stay on the node that submitted them (`submitter`, with its rules in `backlog`). That node offers work to
+the members, and a member with free slots requests a *chunk*, or batch, of tasks (`runner`, with its rules in `slots`).
+The two sides talk over reliable `channels`. Large values are `files`, which `transfers` copies between nodes.
+
+`service` imports and creates the engine on first use.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a worker is told and what it reports, and the steps that all kinds of workers share."""
+"""The messages between a node and its workers, and the loading and packing steps that all workers share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How functions travel: when an earlier pickle is still valid, and which modules can be sent by value."""
+"""Serialization of task functions: when a cached pickle is still valid, and which modules can be sent by value."""
 
 from __future__ import annotations
 

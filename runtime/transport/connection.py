@@ -371,7 +371,7 @@ class Connection(asyncio.Protocol):
         """Hold back new messages while the peer is not reading. Above the limit, abort and return False."""
         unsent = transport.get_write_buffer_size()
         if unsent > self._limits.unsent_bytes:
-            self.abort(f"it does not take its answers: {unsent} bytes wait for it")
+            self.abort(f"the peer does not read its replies: {unsent} bytes wait for it")
             return False
         if unsent > UNSENT_HELD and not self._is_holding and self.link is not None:
             self._is_holding = True
@@ -408,7 +408,7 @@ class Connection(asyncio.Protocol):
         size = sum(part.nbytes for part in parts)
         unsent = self._sender.reply_bytes
         if is_answer and unsent and unsent + size > self._limits.unsent_bytes:
-            self.abort(f"it does not take its answers: large ones of {unsent + size} bytes wait for it")
+            self.abort(f"the peer does not read its replies: large ones of {unsent + size} bytes wait for it")
             return
         pieces = deque(part.cast("B") for part in parts if part.nbytes)
         self._sender.add(LargeOutgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))

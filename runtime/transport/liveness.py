@@ -64,7 +64,7 @@ class Liveness:
         if silent < limit:
             self._check_stall_in(limit - silent, connection)
         elif is_final:
-            connection.abort(f"it stopped in the middle of a frame for {limit:.3g} s")
+            connection.abort(f"the peer stopped in the middle of a frame for {limit:.3g} s")
         else:
             self._check_stall_in(GRACE, connection, is_final=True)
 

@@ -1,11 +1,10 @@
 """Coverage-guided fuzzing of every decoder: ``python -m tests.fuzz.run --seconds 60 [TARGET …]``.
 
-Each target runs in a process of its own, from its files in corpus/ on, for its share of the seconds.
-What it finds is written to found/ (one file for each crash, hang or use of too much memory); when the
-fault is mended the file goes into the target's corpus, where each run of the tests replays it. What
-else it has learned stays in found/corpus/, and is where the next run begins.
+Each target runs in its own process for its share of the time, starting from its files in corpus/. Inputs that crash,
+hang or use too much memory are written to found/. After a fix, move the input to the target's corpus, which the tests
+replay. Other new inputs stay in found/corpus/ for the next run.
 
-Needs atheris, which the extra `dev` installs where there are wheels of it.
+Needs atheris, which the `dev` extra installs on platforms that have a wheel.
 """
 
 from __future__ import annotations

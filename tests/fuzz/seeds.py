@@ -1,4 +1,4 @@
-"""Makes the first files of the corpus: ``python -m tests.fuzz.seeds``. Right bytes, for wrong ones to begin from."""
+"""Generate the initial corpus of valid inputs: ``python -m tests.fuzz.seeds``."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""What is fuzzed: one function for each decoder that a stranger, a client or a peer can reach.
+"""Fuzz targets: one function for each decoder that network input can reach.
 
-Each takes any bytes. It raises what the decoder may not raise, and nothing else: a decoder's own errors
-are the right answer to wrong bytes.
+Each takes arbitrary bytes, catches the decoder's documented errors, and lets any other exception propagate.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The corpus, replayed: each file was right bytes, or has found a fault once."""
+"""Replays the fuzz corpus: valid inputs, and inputs that once exposed a bug."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A connection's other end that is no socket, and what is said there before the bytes of a target."""
+"""In-memory connections, and the handshakes that precede a fuzz target's input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An authority of one's own, as a company has it: made without ringcast."""
+"""An external certificate authority, created without ringcast."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

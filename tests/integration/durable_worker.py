@@ -1,4 +1,4 @@
-"""A process with a node that believes itself alone, and writes to the actors of all the others.
+"""An isolated node process that writes to the same durable actors as other such processes.
 
 Run as a program: ``durable_worker.py STORE NAME``. It prints each operation that was acknowledged.
 """

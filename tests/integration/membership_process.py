@@ -1,7 +1,7 @@
 """A membership as a process of its own: ``python -m tests.integration.membership_process``, see `main`.
 
-It prints READY and its address once it is in a view, and goes on until it is ended; what is wrong with
-its configuration it prints, and ends. The secret is in the environment, as `SECRET`.
+It prints READY and its address once it is in a view, and runs until stopped. On a configuration error it prints the
+error and exits. The variable `SECRET` holds the secret.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Memberships with real threads and sockets on the loopback, for tests, and raw dials at them."""
+"""Helpers that start real memberships on the loopback and open raw connections to them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`ringcast` as a process: a module of actors, a cluster of its own, and what the commands say."""
+"""Helpers that run `ringcast` commands against a private cluster of sample actors."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a node tells the whole network by multicast."""
+"""The content of a node's multicast announcement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benchmarks run: within a process, between two, and what they cannot do they say."""
+"""The benchmarks run in one and in two processes, and report anything that they cannot measure."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The demo counts exactly, whatever it kills."""
+"""The demo's counts are exact even when nodes are killed."""
 
 from __future__ import annotations
 

@@ -231,7 +231,7 @@ async def test_a_module_that_cannot_be_imported_stops_the_node_and_its_workers(s
     reason = "Error: cannot import module 'broken': ModuleNotFoundError: No module named 'shop_parts' ("
     assert alone[2].startswith(reason)
     assert workers[2].count(reason) in (3, 4)  # the second worker may end as the third attempt does
-    assert "workers end before they are ready, so all stop" in workers[2]
+    assert "workers exit before they are ready; stopping all of them" in workers[2]
 
 
 async def test_a_port_in_use_is_said(shop: Shop) -> None:

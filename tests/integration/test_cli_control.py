@@ -1,4 +1,4 @@
-"""The control channel of a real node: whatever arrives there, the node goes on."""
+"""A node survives any input on its control channel."""
 
 import asyncio
 import contextlib

@@ -187,7 +187,7 @@ async def test_a_port_in_use_is_a_config_error_and_a_range_takes_the_next() -> N
         ("7400", None, "takes 'host:port'"),
         ("127.0.0.1:9-8", None, "takes 'host:port'"),
         ("203.0.113.1:0", None, "cannot listen there"),
-        ("127.0.0.1:0", "0.0.0.0:7400", "no address that can be dialled"),
+        ("127.0.0.1:0", "0.0.0.0:7400", "not an address that can be dialled"),
         ("127.0.0.1:0", "host:port", "takes the 'host' or 'host:port'"),
     ],
 )

@@ -1,4 +1,4 @@
-"""What `ringcast doctor` finds, each thing provoked: on the loopback, and between network namespaces."""
+"""Provokes each finding of `ringcast doctor`, on the loopback and between network namespaces."""
 
 import asyncio
 import contextlib

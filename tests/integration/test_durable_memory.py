@@ -1,4 +1,4 @@
-"""What durable actors leave behind when they are idle."""
+"""The memory that remains after idle durable actors are deactivated."""
 
 from __future__ import annotations
 

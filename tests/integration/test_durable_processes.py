@@ -1,4 +1,4 @@
-"""Nodes that do not know of each other share a store, and are killed and stopped: the worst that membership can do.
+"""Split brain: isolated nodes share a store while they are killed and paused.
 
 Each believes that it owns every actor, so each claim fences another's activation, all the time.
 """

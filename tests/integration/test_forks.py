@@ -1,4 +1,4 @@
-"""Processes that fork: each has an identity of its own, and no child touches what is its parent's."""
+"""A forked process gets its own identity, and leaves its parent's resources alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The storm of a hostile client, small: what it costs is measured by ``make hostile``."""
+"""A short run of the hostile client scenario; ``make hostile`` measures its cost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The storms at a node's port, in short: they run, strangers are closed, and members notice none of it."""
+"""A short connection flood: the node closes unauthenticated connections, and members are unaffected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who has no business in a cluster gets nothing from a real node's port; `benchmarks.hostile_tls` prints it."""
+"""A node refuses unauthorized peers; `benchmarks.hostile_tls` prints the cases."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_nine_of_nine_are_refused_on_both_channels_and_reach_no_decoder() 
 async def test_who_is_refused_a_link_is_told_why() -> None:
     said = {attempt.name: attempt.words for attempt in (await matrix()).attempts if attempt.channel == "A"}
     for name, words in {
-        "no certificate": "wants a certificate",
+        "no certificate": "requires a certificate",
         "another secret": "another secret",
         "expired": "expired",
         "client as server": "another secret, or none of this cluster",

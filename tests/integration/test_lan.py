@@ -1,4 +1,4 @@
-"""Four hosts of a LAN find each other by multicast; who has another secret, or none, gets nowhere."""
+"""Four hosts discover each other by multicast; hosts without their secret cannot join."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Large messages: in pieces beside small ones, and refused in words where they are too large."""
+"""Large messages are interleaved with small ones, and oversized ones fail with a clear error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What agreement asks of its shell, with real processes, sockets and files: evidence, keys, leases and records."""
+"""The driver's duties to agreement, with real processes: death proofs, keys, leases and records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No message gets dearer unnoticed: instructions and calls, as benchmarks/counts.json keeps them."""
+"""The instructions and calls per message stay within the counts in benchmarks/counts.json."""
 
 import os
 import subprocess

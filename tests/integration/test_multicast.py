@@ -1,4 +1,4 @@
-"""Zeroconf on the loopback, with real packets of strangers who announce what they like."""
+"""Zeroconf on the loopback, including forged announcements."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes on a LAN of namespaces that falls apart, loses packets, or has lost a cable."""
+"""Network partitions, packet loss and link failures between network namespaces."""
 
 from __future__ import annotations
 

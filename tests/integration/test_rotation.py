@@ -1,4 +1,4 @@
-"""The secret is changed under load: three steps of its file, and nobody notices."""
+"""Rotating the secret in three steps under load disturbs no call."""
 
 from __future__ import annotations
 

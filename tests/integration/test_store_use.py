@@ -1,4 +1,4 @@
-"""The store of a running service is refused to who is no member of it; who was killed is in nobody's way."""
+"""A store in use is refused to nodes of other clusters; a killed node does not block it."""
 
 from __future__ import annotations
 

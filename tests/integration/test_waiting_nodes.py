@@ -1,4 +1,4 @@
-"""Nodes that wait for others: an operator sees what for, and can steer them."""
+"""An operator can see why a node is waiting, and can send it commands."""
 
 from __future__ import annotations
 

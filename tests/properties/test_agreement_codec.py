@@ -1,4 +1,4 @@
-"""Every message of agreement survives its way over the wire; nothing else is taken for one."""
+"""Every agreement message round-trips through the codec, and invalid input is rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Any value of the supported types comes back as what it was, by every way through the codec."""
+"""Every value of a supported type round-trips through each path of the codec."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
 # pyright: reportUnknownLambdaType=false, reportUnknownParameterType=false, reportAttributeAccessIssue=false

@@ -1,8 +1,8 @@
 """Supervision against small models of what Erlang's ``supervisor`` documents.
 
-`Documented` carries every order out at once, as OTP's supervisor does, so the whole trace of starts
-and stops can be compared with the model. `Interleaved` answers orders late and in any order, as
-nodes do, and checks what must hold all the same. Its supervisor is lost at any moment, too, and followed by another.
+`Documented` executes each directive immediately, as OTP does, so the trace of starts and stops can be compared with the
+model. `Interleaved` completes directives late and in any order, replaces the supervisor at random moments, and checks
+the invariants.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What agreement rests on: any two decisions share a voter, or one of them is impossible."""
+"""Any two quorums that can both occur share a voter."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The register under any order of things: spawns, ends, losses of two, joins and leaves, and bad networks."""
+"""The registry under any order of spawns, stops, joins, leaves, double node losses and network faults."""
 
 from __future__ import annotations
 

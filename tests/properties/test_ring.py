@@ -1,4 +1,4 @@
-"""What consistent hashing promises: even shares, and little movement."""
+"""Consistent hashing gives even shares and moves few keys."""
 
 import random
 from collections import Counter

@@ -1,4 +1,4 @@
-"""What must hold in every story, whatever happens in it; apart from what makes things happen."""
+"""The invariants of agreement that every simulated scenario must keep."""
 
 from __future__ import annotations
 

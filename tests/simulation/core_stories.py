@@ -1,4 +1,4 @@
-"""Stories of faults, one drawn from each seed: what may happen to a cluster, and for how long."""
+"""Random fault scenarios for the agreement state machines, one for each seed."""
 
 from __future__ import annotations
 

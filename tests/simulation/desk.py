@@ -1,4 +1,4 @@
-"""An actor before which people queue: few may wait, and who reads from it may be slow."""
+"""An actor with a small mailbox and a stream, for overload scenarios."""
 
 from __future__ import annotations
 

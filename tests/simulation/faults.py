@@ -1,4 +1,4 @@
-"""What can happen to machines, processes and the network of a story; what is drawn, from its seed."""
+"""The machine, process and network faults that a scenario draws from its seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Trees of spawned actors that play in stories, and the checker of the register: `Forest`."""
+"""Supervision trees for scenarios, and `Forest`, which checks the registry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Durable actors that play in stories, and those who call them: what is acknowledged has to be there at the end."""
+"""Durable actors and their callers for scenarios. Every acknowledged write must exist at the end."""
 
 from __future__ import annotations
 

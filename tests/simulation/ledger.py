@@ -1,4 +1,4 @@
-"""The actors that play in stories of real nodes, and who is told what they do."""
+"""The actors for scenarios with real nodes, which report their activity to the checkers."""
 
 from __future__ import annotations
 

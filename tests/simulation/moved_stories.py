@@ -1,7 +1,7 @@
-"""Stories of clusters whose members come back with other addresses, as after each restart of a whole deployment.
+"""Scenarios in which members restart with other addresses, as after a redeployment.
 
-All are stopped, at once or one after the other, and come back where chance has it: at a new address, at their own, or
-at that of another member. Meanwhile the same faults happen as in any story, and each further restart moves its node.
+All members stop, together or in turn, and return at a new address, their own, or another member's. The usual faults
+continue, and each further restart changes the node's address.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Schedules by hand for real nodes, each for a mistake that chance finds only once in many stories.
+"""Scripted scenarios for real nodes, each for a bug that random scenarios rarely find.
 
-Each is a story that ends well, and does not if the mistake of that name is planted (`planted_nodes`).
+Each passes normally, and fails if the bug of the same name is planted (`planted_nodes`).
 """
 
 from __future__ import annotations

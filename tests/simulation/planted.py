@@ -1,7 +1,6 @@
-"""Mistakes that the checkers must find: each takes one rule of the protocol away.
+"""Deliberate bugs that the checkers must find. Each removes one rule of the agreement protocol.
 
-A checker that cannot fail is worth nothing. The names are those of the protocol's own list.
-Bugs of stores, routes and threads are not here: they are no part of these cores.
+`planted_nodes` and `planted_stores` cover routes, threads and stores.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Mistakes in real nodes that the checkers must find: each takes one rule away, while a test lasts.
+"""Deliberate bugs in real nodes that the checkers must find. Each removes one rule during a test.
 
-`planted` has those of the cores. These are of the shells, of the actors' loop and of what the two share. A mistake
-that chance finds too rarely has a schedule in `node_schedules`.
+They affect the I/O layer, the actors' loop and the state that both share; `planted` covers the state machines. Bugs
+that random scenarios rarely find have a script in `node_schedules`.
 """
 
 from __future__ import annotations

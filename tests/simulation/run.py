@@ -1,12 +1,12 @@
-"""Blocks of seeds, one after the other, that can be interrupted and resumed.
+"""Run a range of simulation seeds; an interrupted run can be resumed.
 
     python -m tests.simulation.run --first 1000 --count 1000 --log build/seeds.txt
     python -m tests.simulation.run --first 0 --count 20 --story planned
     python -m tests.simulation.run --first 0 --count 3000 --cores
     python -m tests.simulation.run --first 0 --count 1000 --story moved
 
-Each seed leaves a line in the log, so what is there already is not told again. The exit code says whether all went
-well. See docs/simulation.md for the ranges that were run.
+Each seed adds a line to the log, and seeds that have passed are skipped. The exit code is 0 if all pass.
+docs/simulation.md describes the scenarios.
 """
 
 from __future__ import annotations
@@ -72,11 +72,11 @@ def main(arguments: list[str] | None = None) -> int:
         "--story",
         choices=["usual", *STORIES, *CORE_STORIES],
         default="usual",
-        help="what is told; usual: by the seed",
+        help="the scenario; with 'usual', the seed chooses",
     )
     parser.add_argument("--cores", action="store_true", help="the same as --story cores")
     parser.add_argument("--log", type=Path, help="a file to which each seed adds a line")
-    parser.add_argument("--step", type=int, default=1, help="take each so-many-th seed, for several processes")
+    parser.add_argument("--step", type=int, default=1, help="run every Nth seed")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the seeds")
     options = parser.parse_args(arguments)
     if options.jobs > 1:

@@ -1,6 +1,6 @@
-"""Schedules by hand, each for a mistake that chance finds only once in thousands of stories.
+"""Scripted scenarios, each for a bug that only one in thousands of random scenarios finds.
 
-Each ends well as the protocol is, and badly with its mistake planted.
+Each passes normally, and fails if its bug is planted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Stories that are told of real nodes in a simulation; `faults` has what happens in them."""
+"""The scenarios (*stories*) for real nodes in a simulation; `faults` defines their faults."""
 
 from __future__ import annotations
 

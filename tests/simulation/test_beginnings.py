@@ -1,4 +1,4 @@
-"""How soon real nodes serve after what happens while they join, in virtual time."""
+"""How soon simulated nodes serve after a fault during their join."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Durable actors in stories: what is acknowledged is there once, and what breaks that is found."""
+"""Simulated durable actors apply each acknowledged write once, and the checkers find planted bugs."""
 
 from __future__ import annotations
 

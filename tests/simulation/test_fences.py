@@ -1,4 +1,4 @@
-"""What the users of a node notice of its fences, and of the end of its membership, in virtual time."""
+"""The errors that callers see when a simulated node is fenced or its membership ends."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Real nodes in virtual time, one seed after the other: ``make simulate SEEDS=1000``.
 
-A seed that fails is told with the command that replays it; one that has found a mistake stays in `FOUND`.
+A failing seed prints the command that replays it. Seeds that exposed a bug are kept in `FOUND`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Clusters of protocol cores in virtual time, one seed after the other: ``make simulate SEEDS=1000``.
 
-The property tests search for the smallest story that breaks the protocol; here longer stories
-are drawn, one from each seed, and a seed that fails is told with the command that replays it.
+The property tests search for the smallest failing scenario. These tests run longer ones, one for each seed, and print
+the command that replays a failure.
 """
 
 import os

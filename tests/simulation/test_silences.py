@@ -1,4 +1,4 @@
-"""Machines that fall silent, one after the other: each is missed as soon as the first was."""
+"""When machines go silent one after another, each is detected as quickly as the first."""
 
 from __future__ import annotations
 

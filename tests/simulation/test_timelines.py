@@ -1,4 +1,4 @@
-"""How long things take with the LAN's numbers: the protocol's own timelines, in virtual time."""
+"""Recovery times with the LAN profile, in virtual time."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Stories of data folders that were copied: two processes have one id, and one of them has to end.
+"""Scenarios with a copied data_dir: two processes have the same id, and one must stop.
 
-Whole participants take part, with gossip, keys and sealed datagrams, for it is by these that a copy is known. The copy
-comes after the node that it is of, before it, or at the same moment; it is of a member of a living cluster, of the only
-node of one, or of all nodes at once. Or it is no copy: a node that was cut off or stopped is started again elsewhere,
-and the old process wakes up later.
+Whole participants run, because duplicates are detected through gossip, keys and encrypted datagrams. The copy starts
+before, after or with its original. One member, a lone node or all nodes are copied. In another variant, an isolated or
+paused node is restarted elsewhere, and the old process wakes up later.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""A world in virtual time for the cores of agreement: machines, a network, disks and clocks.
+"""A simulated world for the agreement state machines: machines, a network, disks and clocks.
 
-Everything is drawn from one seed, so a story can be told again. Gossip is not simulated: what
-SWIM would believe is derived from who can reach whom, late and sometimes wrongly, which costs
-little and errs more often than SWIM does.
+One seed determines the whole run. Gossip is not simulated: SWIM's claims are derived from which nodes can reach each
+other, late and sometimes wrongly. That is cheap, and makes more mistakes than SWIM does.
 """
 
 from __future__ import annotations

@@ -172,7 +172,7 @@ async def an_end_without_a_goodbye_is_an_error() -> None:
         other.connection.shutdown(socket.SHUT_WR)
         error = await inside.ended
         assert isinstance(error, ConnectionResetError)
-        assert "without a goodbye" in str(error)
+        assert "without a TLS shutdown" in str(error)
         assert inside.received == b"what came"
         other.connection.close()
 

@@ -272,7 +272,7 @@ def test_it_renews_members_and_brings_others_up_to_date() -> None:
     assert ("b:1", Renewed(X, 6, 9)) in said
     assert bench.said(B, Fetch(X, 5)) == [("b:1", Decided(X, (six,), True))]
     [fence] = of(SelfFence, bench.hear(B, Renew(X, 7, 9, (view(7, B, C, D),))))
-    assert fence.why == "the others went on without this node"
+    assert fence.why == "the other members removed this node from the view"
 
 
 def test_it_does_not_renew_whom_it_holds_for_dead_and_that_one_objects() -> None:

@@ -510,7 +510,7 @@ async def test_a_handshake_that_was_begun_before_its_key_was_dropped_comes_too_l
         context = late.dialling(MEMBERSHIP)
         reader, writer = await asyncio.open_connection(sock=connection, ssl=context, server_hostname="")
         await a.until(lambda: len(objections(a)) == 1)
-        assert "key of the secret that was dropped" in objections(a)[0]
+        assert "signed by a key that was dropped" in objections(a)[0]
         assert link.identity is None
         assert await reader.read() == b""
         writer.transport.abort()

@@ -326,7 +326,7 @@ async def test_what_only_the_class_sets_is_not_taken_from_a_client(hall: Hall) -
 async def test_a_constructor_that_would_change_a_record_again_refuses_it(hall: Hall) -> None:
     with pytest.raises(CodecError, match="makes something else of the amount that it has"):
         await hall.keep(Cents(3))
-    with pytest.raises(CodecError, match="its constructor takes 'password', which did not come"):
+    with pytest.raises(CodecError, match="its constructor takes 'password', which is missing"):
         await hall.keep(Login("ann", "secret"))
     with pytest.raises(CodecError, match="makes something else of the digest"):
         await hall.keep(Salted("ann", 7))

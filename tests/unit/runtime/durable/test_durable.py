@@ -386,7 +386,7 @@ async def test_a_state_that_cannot_be_made_again_does_not_go_on_spoilt(place: Pl
 
 async def test_a_store_that_is_not_there_at_the_start_is_named(store: TroubledStore) -> None:
     store.is_away = True
-    with pytest.raises(StoreError, match="did not start, for its store is not there: the store is away"):
+    with pytest.raises(StoreError, match="did not start, because its store is not there: the store is away"):
         async with books(LOCAL, store):
             pass
 

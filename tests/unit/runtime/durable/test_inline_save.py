@@ -84,7 +84,7 @@ async def test_what_becomes_of_it_is_found_out(book: Book, store: PromptTroubled
     store.troubles = [trouble]
     store.gate.set()
     if trouble is Trouble.REFUSED:
-        with pytest.raises(StoreError, match=r"Book\['b'\] could not save what it did: the disk is full"):
+        with pytest.raises(StoreError, match=r"Book\['b'\] could not save its changes: the disk is full"):
             await asked
         assert await following == 11
     else:

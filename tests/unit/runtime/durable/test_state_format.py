@@ -130,7 +130,7 @@ def test_plain_values_are_as_they_are() -> None:
 
 
 def test_a_record_that_is_none_is_refused() -> None:
-    with pytest.raises(StoreError, match="no record"):
+    with pytest.raises(StoreError, match="not a record"):
         StateForm(One, 1).state([1], 1, Actor())
 
 

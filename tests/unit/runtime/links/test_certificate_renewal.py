@@ -131,7 +131,7 @@ async def test_a_running_call_ends_with_what_its_caller_was_issued(tmp_path: Pat
         await gates.entered("a")
         pass_time(place.owner, TTL + LEEWAY + 1)
         assert isinstance(await raised(call), Unreachable)
-        assert "has ended" in link_from(place).trouble
+        assert "has expired" in link_from(place).trouble
         assert await place.owner.ref(Report, 2).say() == "said", "who has the secret goes on"
 
 
@@ -182,7 +182,7 @@ async def test_nobody_prolongs_a_connection_of_others(tmp_path: Path) -> None:
         thief = Trust.found(tmp_path / "secret", place.node.cluster, node_id=place.node.id)
         reader, writer = await dial_as(thief, place.owner, LINKS)
         say_hello(thief, place.owner, writer, renews="0" * 32)
-        assert b"for a connection that is not there" in await rest_of(reader)
+        assert b"for an unknown connection" in await rest_of(reader)
         writer.transport.abort()
 
 

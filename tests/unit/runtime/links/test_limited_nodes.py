@@ -228,7 +228,7 @@ async def test_its_connection_ends_with_its_credential(tmp_path: Path) -> None:
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
         await rest_of(edge.reader)
         assert not edge.is_connected
-        assert "has ended" in edge.node._parts.peers.link(edge.trust.node_id).trouble
+        assert "has expired" in edge.node._parts.peers.link(edge.trust.node_id).trouble
 
 
 async def test_who_is_in_no_view_loses_its_connection_with_the_key(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ async def test_a_node_that_hosts_nothing_runs_built_in_actors_and_opens_its_stor
         assert (node.members[0].hosts, node.members[0].labels) == (frozenset(), {})
         assert node._parts.store.store_id is None
         assert await node._shared.ref(Tally, "a").add() == 1
-        with pytest.raises(CallError, match="knows no verb"):
+        with pytest.raises(CallError, match="does not support the operation"):
             await node._parts.system.call(node.id, "shared", "os", "system")
 
 

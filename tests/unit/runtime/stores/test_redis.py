@@ -142,7 +142,7 @@ async def test_a_server_without_a_command_s_option_is_found_out_before_anything_
     async with proxy_before(server.port) as proxy:
         proxy.change = b"PXAT", b"PXNO"
         said = await refused(server.address.replace(str(server.port), str(proxy.port)))
-    assert "a trial shows" in said
+    assert "a trial write shows" in said
     assert "needs Redis 6.2 or later" in said
     with asking(server) as admin:
         assert admin.keys("*rehearsal*") == [], "nothing is left of the trial"

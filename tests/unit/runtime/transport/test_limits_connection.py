@@ -370,7 +370,7 @@ async def test_a_peer_that_does_not_read_is_cut_off(size: int) -> None:
             if not peer.link.is_up:
                 break
         await eventually(lambda: not peer.link.is_up)
-        assert "does not take its answers" in peer.link.trouble
+        assert "does not read its replies" in peer.link.trouble
         await alive(place.node)
 
 
