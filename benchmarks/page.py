@@ -1,4 +1,4 @@
-"""The page of results: each command writes its own section of docs/bench.md, and leaves the others as they are."""
+"""Implements ``--page``: each command replaces its own section of a Markdown file of results."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ __all__ = ["put"]
 def put(page: Path, section: str, text: str, command: list[str]) -> None:
     """Replace a section, between its two marks, by `text`; on a page that has none, add it at the end."""
     begin, end = f"<!-- begin {section} -->", f"<!-- end {section} -->"
-    shown = re.sub(r"--page \S+", "--page docs/bench.md", shlex.join(command))  # of wherever it really is
-    made = f"`python -m benchmarks {shown}` wrote this. {machine()}."
+    made = f"`python -m benchmarks {shlex.join(command)}` wrote this. {machine()}."
     body = f"{begin}\n{text.strip()}\n\n{made}\n{end}"
     old = page.read_text() if page.exists() else "# Benchmark results\n"
     marked = re.compile(f"{re.escape(begin)}.*?{re.escape(end)}", re.DOTALL)

@@ -6,7 +6,7 @@
 * simulated: the same of 3 to 500, cores in virtual time. It takes minutes, and the packages that tests need.
 * join: from a join's view until the new node's partitions serve, with 100,000 actors alive at the old one.
 
-Each part draws its curves into ``docs/pictures``, or where ``--pictures`` says.
+Each part draws its curves into ``pictures`` next to ``--page``, or where ``--pictures`` says.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ def main(args: list[str]) -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {' '.join(PARTS)}; default all")
     parser.add_argument("--sizes", help="comma-separated sizes, for a single part")
     parser.add_argument("--page", type=Path, help="write the tables into this page")
-    parser.add_argument("--pictures", type=Path, help="where the curves go (default: docs/pictures, with --page)")
+    parser.add_argument("--pictures", type=Path, help="where the curves go (default: pictures/ next to --page)")
     options = parser.parse_args(args)
     names = options.parts or list(PARTS)
     if strange := set(names) - set(PARTS):

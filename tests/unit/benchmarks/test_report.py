@@ -8,8 +8,7 @@ from benchmarks.workloads import Measurement
 
 BY_NAME = {work.name: work for work in WORKS}
 DOCS = Path(__file__).resolve().parents[3] / "docs"
-PAGE = (DOCS / "benchmarks.md").read_text()
-RESULTS = (DOCS / "bench.md").read_text()
+MESSAGES = (DOCS / "benchmarks.md").read_text().split("## Messages")[1].split("\n## ")[0]
 
 
 def mixed() -> Row:
@@ -53,17 +52,19 @@ def rows_of(text: str) -> list[list[str]]:
 
 
 def test_the_page_explains_every_row_with_its_limit_and_target() -> None:
-    explained = rows_of(PAGE.split("## How to read it")[0].split("## Other commands")[0])
+    explained = rows_of(MESSAGES)
     assert [row[0] for row in explained] == [work.name for work in WORKS]
-    for (_, _, limit, *_, target), work in zip(explained, WORKS, strict=True):
+    for (_, _, _, limit, _, target, _), work in zip(explained, WORKS, strict=True):
         assert limit == (work.limit or "none"), work.name
         aim = work.aim.replace("<=", "≤").replace(">=", "≥") or "none"
         assert target.partition(",")[0] == aim or target.startswith(f"{aim}/s"), work.name
 
 
 def test_the_page_shows_a_result_of_every_row_against_todays_target() -> None:
-    result = rows_of(RESULTS.split("<!-- begin rows -->")[1].split("### Beside others")[0])
-    assert [(row[0], row[-2].partition("<br>")[0]) for row in result] == [(work.name, work.aim) for work in WORKS]
+    for (_, _, result, _, ratio, _, met), work in zip(rows_of(MESSAGES), WORKS, strict=True):
+        assert result[0].isdigit(), work.name
+        assert ratio[0].isdigit() == bool(work.limit), work.name
+        assert (met in {"yes", "no"}) == bool(work.aim), work.name
 
 
 def test_peers_stand_beside_with_how_many_times_ours_is_better() -> None:
