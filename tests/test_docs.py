@@ -200,20 +200,12 @@ def test_the_words_of_the_field_are_explained() -> None:
     assert set(re.split(r",\s+", GLOSSARY_WORDS.strip())) <= explained
 
 
-def test_decisions_fit_a_screen_and_are_listed() -> None:
-    index = (DOCS / "README.md").read_text()
-    pages = sorted((DOCS / "decisions").glob("[0-9]*.md"))
-    assert pages
-    for page in pages:
-        text = page.read_text()
-        assert len(text.splitlines()) <= 50, page.name
-        assert re.findall(r"^## (.*)$", text, re.MULTILINE) == [
-            "Context",
-            "Decision",
-            "Consequences",
-            "Rejected",
-        ]
-        assert f"decisions/{page.name}" in index, page.name
+def test_decisions_are_short_and_name_their_alternatives() -> None:
+    sections = (DOCS / "decisions.md").read_text().split("\n## ")[1:]
+    assert sections
+    for section in sections:
+        assert len(section.splitlines()) <= 20, section
+        assert "\nRejected: " in section, section
 
 
 def test_every_page_is_in_the_index() -> None:
