@@ -4,8 +4,8 @@
     python examples/lan.py lan.secret       # on each machine, or in two terminals of one
 
 Expect each node to list the members within seconds, and all to write to one board. Stop the board's node with Ctrl-C,
-and an empty board starts on another. A machine with another secret cannot join. Without multicast (clouds, some WLANs),
-name a node: ``python examples/lan.py lan.secret --seed 10.0.0.5:7400``.
+and an empty board starts on another. Only machines with the secret can join. Without multicast (clouds, some WLANs),
+name a node with ``--seed 10.0.0.5:7400``.
 """
 
 from __future__ import annotations
@@ -56,9 +56,7 @@ async def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("secret", help="the file that `ringcast secret new` made")
     options.add_argument("--listen", default="0.0.0.0:7400-7419", help="where to listen [default: %(default)s]")
-    options.add_argument(
-        "--seed", action="append", default=[], metavar="HOST:PORT", help="a node to join, without multicast"
-    )
+    options.add_argument("--seed", action="append", default=[], metavar="HOST:PORT", help="a node to join")
     options.add_argument("--interval", type=float, default=1.0, help="seconds between two lines [default: 1]")
     given = options.parse_args()
 
