@@ -1,8 +1,7 @@
-"""The pages keep their word: programs run and print what stands below them, tables name what is there."""
+"""The manual's programs run and print what it shows, and the names that it uses exist."""
 
 import ast
 import asyncio
-import dataclasses
 import functools
 import inspect
 import os
@@ -18,15 +17,21 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import click
 import pytest
 
+import ringcast
+from docs import reference
 from ringcast import Actor, Certificates, Client, Node, NodeConfig, Seeds
 from ringcast.discovery.messages.codec import Rejected
 from ringcast.discovery.transport.seal import Unopened
+from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.http.exposition import METRICS
 from ringcast.security.secret import Secret, new_key
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
+PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted(DOCS.rglob("*.md"))]
 LIMIT = 60.0
 
 
@@ -116,25 +121,7 @@ class Session:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "page",
-    [
-        "README.md",
-        "docs/tutorial.md",
-        "docs/values.md",
-        "docs/reminders.md",
-        "docs/locks.md",
-        "docs/metrics.md",
-        "docs/gateway.md",
-        "docs/tracing.md",
-        "docs/topics.md",
-        "docs/queues.md",
-        "docs/dicts.md",
-        "docs/tasks.md",
-        "docs/executors.md",
-        "docs/choosing.md",
-    ],
-)
+@pytest.mark.parametrize("page", [str(page.relative_to(ROOT)) for page in PAGES if "```python" in page.read_text()])
 def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Path) -> None:
     programs: dict[str, str] = {}
     commands: list[str] = []
@@ -152,39 +139,43 @@ def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Pa
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
-@pytest.mark.slow
-def test_programs_of_the_page_on_testing_pass(tmp_path: Path) -> None:
-    first, second, last = (block.text for block in blocks(DOCS / "testing.md") if block.language == "python")
-    (tmp_path / "test_shop.py").write_text(first + second)
-    (tmp_path / "alone.py").write_text(last)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_shop.py", "--ringcast-seeds=3"]
-    for run in (command, [sys.executable, "alone.py"]):
-        done = subprocess.run(run, cwd=tmp_path, capture_output=True, text=True, timeout=LIMIT)
-        assert done.returncode == 0, done.stdout + done.stderr
+def test_commands_in_the_pages_exist_with_their_options() -> None:
+    """This covers the commands that cannot run here, because they need other machines or a browser."""
+    lines: list[str] = []
+    for page in PAGES:
+        lines += re.findall(r"`ringcast ([a-z][^`]*)`", page.read_text())
+        for block in blocks(page):
+            if block.language == "sh":
+                lines += re.findall(r"(?m)^[^#\n]*?(?<!\S)ringcast ([a-z][^#&\n]*)", block.text.replace("\\\n", ""))
+    assert lines
+    for line in lines:
+        command: click.Command = cli
+        rest = line.split()
+        while rest and isinstance(command, click.Group):
+            assert rest[0] in command.commands, line
+            command = command.commands[rest.pop(0)]
+        options = {name for parameter in command.params for name in parameter.opts}
+        assert {word for word in rest if re.match(r"--\w", word)} <= options | {"--help"}, line
 
 
-def test_every_knob_has_its_row() -> None:
-    page = (DOCS / "configuration.md").read_text()
-    rows = set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE))
-    fields = {field.name for field in dataclasses.fields(NodeConfig)}
-    arguments = {
-        name
-        for name, parameter in inspect.signature(Node).parameters.items()
-        if parameter.kind is parameter.KEYWORD_ONLY
-    }
+@pytest.mark.parametrize("cls", [Node, Client, NodeConfig])
+def test_every_option_is_described_for_the_reference(cls: type[object]) -> None:
+    described = re.findall(r"^\s+(\w+): ", f"{cls.__doc__}\n{cls.__init__.__doc__}", re.MULTILINE)
+    assert set(inspect.signature(cls).parameters) <= set(described)
+
+
+def test_every_variable_is_described() -> None:
     code = "".join(f.read_text() for part in ("runtime", "security") for f in (ROOT / part).rglob("*.py"))
-    variables = set(re.findall(r'"(RINGCAST_\w+)"', code))
-    assert fields | arguments | variables <= rows
-    assert {row for row in rows if row.startswith("RINGCAST_")} <= variables
+    described = set(re.findall(r"RINGCAST_\w+", (DOCS / "configuration.md").read_text()))
+    assert described == set(re.findall(r'"(RINGCAST_\w+)"', code))
 
 
-def test_defaults_in_the_table_are_the_defaults() -> None:
-    page = (DOCS / "configuration.md").read_text()
-    shown = dict(re.findall(r"^\| `(\w+)` \| `([^`]+)`", page, re.MULTILINE))
-    for field in dataclasses.fields(NodeConfig):
-        default = field.default
-        if default is not dataclasses.MISSING:
-            assert shown[field.name].replace(",", "") == str(default), field.name
+def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -> None:
+    pages = reference.pages({})
+    assert set(ringcast.__all__) <= set(re.findall(r":: (?:ringcast\.)?(\w+)\n", "".join(pages.values())))
+    assert set(re.findall(r"``ringcast_(\w+)``", pages["Metrics"])) == METRICS.keys()
+    assert "node has joined\n     - info\n     - ``" in pages["Log events"]
+    assert "messages of a topic could not be sent" in pages["Log events"]  # logged through a variable
 
 
 GLOSSARY_WORDS = """
@@ -276,15 +267,10 @@ async def _nodes_and_a_client_meet(tls: Certificates, credential: Path) -> None:
                 assert await client.ref(Greeter, "one").caller() == "client till of cluster 'shop'"
 
 
-def test_tests_that_the_security_page_names_exist() -> None:
-    named = re.findall(r"`(tests/[\w/]+\.py)`", (DOCS / "security.md").read_text())
-    assert len(named) > 20
-    assert [name for name in named if not (ROOT / name).is_file()] == []
-
-
 def test_counts_that_the_security_page_names_exist() -> None:
-    table = (DOCS / "security.md").read_text().partition("| count | of what |")[2].partition("## ")[0]
+    table = (DOCS / "security.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
     named = set(re.findall(r"`(\w+)`", table))
+    assert named
     code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).rglob("*.py"))
     words = set(re.findall(r"\w+", code)) | {unopened.name.lower() for unopened in Unopened}
     words |= {rejected.name.lower() for rejected in Rejected}

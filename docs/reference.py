@@ -1,0 +1,88 @@
+"""The pages of the reference, as reStructuredText that Sphinx fills from the code."""
+
+import ast
+import importlib
+import inspect
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import ringcast
+from ringcast.runtime.http.exposition import METRICS
+
+ROOT = Path(__file__).resolve().parent.parent
+LEVELS = {"info": "info", "warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
+CHAPTERS = {
+    "ringcast.runtime.tasks": "Tasks",
+    "ringcast.runtime.node.executor": "Tasks",
+    "ringcast.actors.dicts": "Shared objects",
+    "ringcast.actors.pools": "Shared objects",
+    "ringcast.actors.queues": "Shared objects",
+    "ringcast.actors.topics": "Shared objects",
+    "ringcast.actors": "Actors",
+    "ringcast.discovery": "Membership",
+    "ringcast.errors": "Errors",
+    "": "Nodes and clients",
+}
+"""The chapter of a public name, by the first prefix that its module matches."""
+
+
+def pages(guides: dict[str, str]) -> dict[str, str]:
+    """Return each page's body by its title. `guides` has the guides' texts by their document names."""
+    found = defaultdict[str, str](str)
+    for name in ringcast.__all__:
+        module = getattr(ringcast, name).__module__
+        found[next(CHAPTERS[key] for key in CHAPTERS if module.startswith(key))] += _entry("ringcast", name, guides)
+    for title, module in {"Test tools": "ringcast.testing", "Stores": "ringcast.runtime.stores"}.items():
+        found[title] = "".join(_entry(module, name, guides) for name in importlib.import_module(module).__all__)
+    for module in ("http", "tracing", "dask", "joblib"):
+        found["Integrations"] += f"ringcast.{module}\n{'-' * 20}\n\n.. automodule:: ringcast.{module}\n   :members:\n\n"
+    found["Commands"] = ".. click:: ringcast.runtime.cli.commands:cli\n   :prog: ringcast\n   :nested: full\n"
+    found["Metrics"] = _table(("Metric", "Meaning"), ((f"``ringcast_{name}``", METRICS[name]) for name in METRICS))
+    found["Log events"] = (
+        "Events whose text is composed at run time, such as warnings about a store's settings, are not listed. "
+        "For the audit log, see :doc:`/docs/observe`.\n\n"
+    ) + _table(("Event", "Level", "Fields"), sorted(set(_log_events())))
+    return dict(sorted(found.items()))
+
+
+def _entry(module: str, name: str, guides: dict[str, str]) -> str:
+    """Document one name, with links to the guides that use it most."""
+    value = getattr(importlib.import_module(module), name)
+    if inspect.isclass(value) and issubclass(value, BaseException):
+        text = f".. autoexception:: {module}.{name}\n   :members:\n   :show-inheritance:\n"
+    elif inspect.isclass(value):
+        inherited = "" if value is ringcast.Actor else "   :inherited-members: Actor, object, tuple, str, int\n"
+        text = f".. autoclass:: {module}.{name}\n   :members:\n{inherited}"
+    elif inspect.isfunction(value):
+        text = f".. autofunction:: {module}.{name}\n"
+    else:
+        text = f".. py:data:: {name}\n   :module: {module}\n   :value: {value!r}\n"
+    uses = {guide: len(re.findall(rf"[`@]{name}\b|\b{name}[(\[]", page)) for guide, page in guides.items()}
+    links = [f":doc:`/{guide}`" for guide in sorted(uses, key=lambda guide: -uses[guide])[:3] if uses[guide]]
+    return text + (f"\n   Used in: {', '.join(links)}\n\n" if links else "\n")
+
+
+def _log_events() -> Iterator[tuple[str, str, str]]:
+    """Yield the text, level and fields of each log call whose event is a literal, or a variable set to one."""
+    for part in ("actors", "discovery", "runtime", "security"):
+        for file in (ROOT / part).rglob("*.py"):
+            source = file.read_text("utf-8")
+            if not any(f".{level}(" in source for level in LEVELS):
+                continue
+            variables: dict[str, ast.expr] = {}
+            nodes = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Assign | ast.Call)]
+            for node in sorted(nodes, key=lambda node: node.lineno):
+                if isinstance(node, ast.Assign):
+                    variables[ast.unparse(node.targets[0])] = node.value
+                elif isinstance(node.func, ast.Attribute) and node.func.attr in LEVELS and node.args:
+                    event = variables.get(ast.unparse(node.args[0]), node.args[0])
+                    if isinstance(event, ast.Constant) and isinstance(event.value, str):
+                        fields = ", ".join(f"``{keyword.arg}``" for keyword in node.keywords if keyword.arg)
+                        yield re.sub(r"[*`_|\\]", r"\\\g<0>", event.value), LEVELS[node.func.attr], fields
+
+
+def _table(head: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    body = "".join("   * - " + "\n     - ".join(row) + "\n" for row in (head, *rows))
+    return f".. list-table::\n   :header-rows: 1\n\n{body}"
