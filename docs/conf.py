@@ -33,8 +33,8 @@ def _is_internal(app: Sphinx, what: str, name: str, member: object, *rest: objec
 
 
 def _adapt_docstring(app: Sphinx, what: str, name: str, member: object, options: object, lines: list[str]) -> None:
-    if what in ("property", "attribute") and lines and ":" in lines[0]:
-        lines[0] = f": {lines[0]}"  # Napoleon reads the text before the first colon as a type
+    if what in ("property", "attribute") and lines:
+        lines[0] = lines[0].replace(": ", " — ")  # Napoleon would read the text before a colon as a type
     fence = re.compile(r"^( *)```python\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
     lines[:] = fence.sub(lambda m: f"{m[1]}.. code:: python\n\n{indent(m[2], '   ')}", "\n".join(lines)).split("\n")
 

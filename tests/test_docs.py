@@ -158,6 +158,18 @@ def test_commands_in_the_pages_exist_with_their_options() -> None:
         assert {word for word in rest if re.match(r"--\w", word)} <= options | {"--help"}, line
 
 
+def test_prose_is_wrapped() -> None:
+    for page in PAGES:
+        prose = re.sub(r"^```.*?^```$", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+        assert [line for line in prose.splitlines() if len(line) > 120 and not line.startswith("|")] == [], page.name
+
+
+def test_the_manual_is_short() -> None:
+    lines = {page: len(page.read_text().splitlines()) for page in PAGES}
+    assert lines[ROOT / "README.md"] <= 120
+    assert sum(lines.values()) <= 3500
+
+
 @pytest.mark.parametrize("cls", [Node, Client, NodeConfig])
 def test_every_option_is_described_for_the_reference(cls: type[object]) -> None:
     described = re.findall(r"^\s+(\w+): ", f"{cls.__doc__}\n{cls.__init__.__doc__}", re.MULTILINE)
