@@ -21,7 +21,7 @@ SECONDS ?= 60
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := check
-.PHONY: setup demo test test-all check lint coverage coverage-bounds format bench peers hostile chaos simulate fuzz wheel
+.PHONY: setup demo test test-all check lint coverage coverage-bounds format bench peers hostile chaos simulate fuzz wheel docs
 
 setup: $(VENV)/dev
 
@@ -80,6 +80,11 @@ simulate: $(VENV)/dev
 fuzz: $(VENV)/dev
 	$(BIN)/python -m tests.fuzz.run --seconds $(SECONDS) $(ARGS)
 
+docs: $(VENV)/docs
+	rm -rf build/site
+	$(BIN)/python -m docs.build_site build/site
+	@echo "Open build/site/index.html"
+
 wheel: $(VENV)/dev
 	rm -rf build  # what an earlier build left there would get into the wheel
 	$(BIN)/python -m build --wheel --no-isolation
@@ -101,9 +106,13 @@ $(VENV)/test: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[test]'
 	@touch $(VENV)/runtime $(VENV)/http $@
 
+$(VENV)/docs: pyproject.toml | $(BIN)/pip
+	$(PIP) --editable '.[docs]'
+	@touch $(VENV)/runtime $(VENV)/http $@
+
 $(VENV)/dev: pyproject.toml | $(BIN)/pip
 	$(PIP) --editable '.[dev]'
-	@touch $(VENV)/runtime $(VENV)/http $(VENV)/test $@
+	@touch $(VENV)/runtime $(VENV)/http $(VENV)/test $(VENV)/docs $@
 
 # Imports the tests once. With no bytecode cached yet, every worker would compile them all. Errors are left to the run.
 $(VENV)/compiled: $(VENV)/test

@@ -8,7 +8,7 @@ from packaging.requirements import Requirement
 
 project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
 extras = project["optional-dependencies"]
-runtime_extras = sorted(extras.keys() - {"test", "dev"})
+runtime_extras = sorted(extras.keys() - {"test", "dev", "docs"})
 for line in project["dependencies"] + [line for name in runtime_extras for line in extras[name]]:
     needed = Requirement(line)
     if needed.marker is None or needed.marker.evaluate():

@@ -152,7 +152,7 @@ class ClusterNode:
         """Start a pool, and return a ref whose calls go through this node; see `Node.pool`."""
         return self._forwarder().wrap_refs(await self.run(lambda node: node.pool(props, **options)))
 
-    async def supervise(self, cls: type[SupervisorT], name: str) -> SupervisorT:
+    async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
         """Start a supervisor with its children, once for the cluster; see `Node.supervise`."""
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))

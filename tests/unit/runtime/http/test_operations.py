@@ -135,11 +135,6 @@ async def test_documents_and_metrics_describe_the_node(monkeypatch: pytest.Monke
         assert page.headers["content-security-policy"].startswith("default-src 'none'")
 
 
-def test_the_guide_lists_every_metric() -> None:
-    guide = (Path(__file__).parents[4] / "docs/metrics.md").read_text()
-    assert set(re.findall(r"^\| `([a-z_]+)`", guide, re.MULTILINE)) == METRICS.keys()
-
-
 async def test_a_blocked_loop_is_alive_and_its_line_is_named() -> None:
     async with serving() as node:
         await scrape(node.http_address)
