@@ -13,9 +13,9 @@ import math
 import os
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
-from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, StoreError
 
 from ...actors.ref import display, is_spawned
