@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from enum import Enum
 from typing import Any, TypeAlias, cast
 from uuid import UUID
@@ -34,3 +35,27 @@ def plain_key(key: object) -> Any:
             return plain_key(key.value)
         case _:
             return key
+
+
+def key_for(actor_class: type, key: Any) -> Any:
+    """Return `plain_key`, but keep the named tuples whose class every host of `actor_class` has."""
+    cls = type(cast("object", key))
+    if not issubclass(cls, tuple):
+        return plain_key(key)
+    parts = tuple([part if type(part) in _PLAIN else key_for(actor_class, part) for part in key])
+    if hasattr(key, "_fields") and _comes_with(actor_class, key.__class__):
+        named = key._make(parts)
+        if named == parts and named.__hash__ is not None and hash(named) == hash(parts):
+            return named
+    return parts
+
+
+def _comes_with(actor_class: type, cls: type) -> bool:
+    """Return whether a class is a global of the actor's module, or of another module in its package."""
+    if cls.__module__ == actor_class.__module__:  # not looked up, because both may have arrived by value
+        return "<locals>" not in cls.__qualname__
+    is_same_package = cls.__module__.partition(".")[0] == actor_class.__module__.partition(".")[0]
+    found: object = sys.modules.get((cls if is_same_package else actor_class).__module__)
+    for name in cls.__qualname__.split("."):
+        found = getattr(found, name, None)
+    return found is cls

@@ -83,6 +83,13 @@ def is_binding_error(function: Callable[..., Any] | None, error: TypeError) -> b
     return _is_async(inner) and inner.__code__ not in codes and str(error).startswith(f"{inner.__qualname__}() ")
 
 
+def closure_of(function: FunctionType) -> Iterator[Any]:
+    """Yield the values of a function's free variables."""
+    for cell in function.__closure__ or ():
+        with contextlib.suppress(ValueError):  # the variable is not assigned yet
+            yield cell.cell_contents
+
+
 def _is_async(layer: Any) -> bool:
     # `isinstance` would accept proxies, such as wrapt's.
     return type(layer) is FunctionType and (inspect.iscoroutinefunction(layer) or inspect.isasyncgenfunction(layer))
@@ -142,9 +149,7 @@ def _wrapped_by(name: str, layer: object) -> object:
 
 def _held_by(layer: object) -> Iterator[Any]:
     if type(layer) is FunctionType:
-        for cell in layer.__closure__ or ():
-            with contextlib.suppress(ValueError):  # the variable is not assigned yet
-                yield cell.cell_contents
+        yield from closure_of(layer)
     elif _binds(layer):
         yield from getattr(layer, "__dict__", {}).values()
 

@@ -18,6 +18,7 @@ from ringcast.errors import ConfigError, NotAMessage
 from ringcast.values import dataclass
 
 from .actor import Actor, ActorType, imported_types, unknown_message
+from .keys import plain_key
 from .messages import TIMEOUT_MAX, Message, is_timeout
 from .props import unsubscripted
 from .spawned import SPAWNED as SPAWNED
@@ -193,7 +194,7 @@ def display(type_name: str, key: Any) -> str:
     """Return an actor's display name: ``shop:Cart['ann']``, or ``shop:Worker(name)`` if spawned."""
     if is_spawned(key):
         return f"{type_name}({key[1]})"
-    return f"{type_name}[{key!r}]"
+    return f"{type_name}[{plain_key(key)!r}]"
 
 
 def spawned_path(parent: ActorRef | None) -> str:
@@ -216,6 +217,15 @@ def _ask(message: Message) -> Callable[..., Any]:
         except asyncio.CancelledError:
             self._caller.abandon(call.number)
             raise
+        except RuntimeError:
+            if call.done():
+                raise
+            self._caller.abandon(call.number)  # asyncio has refused to wait for a future of another loop
+            raise RuntimeError(
+                f"{display(self._type_name, self._key)}.{message.name} was called in another event loop than its "
+                f"node's, which is not running; the call may still be executed. Start and use the node in one loop: "
+                f"one asyncio.run(), or in pytest the same loop_scope for fixture and test"
+            ) from None
 
     return ask
 

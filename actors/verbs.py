@@ -12,8 +12,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ringcast.errors import ConfigError
 
-from .actor import Actor
+from .actor import Actor, ActorType
 from .messages import Message
+from .method_names import message_name
 from .ref import ActorRef, CallOptions, checked_timeout, require_ref
 from .turn import current_turn, new_chain
 
@@ -141,17 +142,26 @@ async def broadcast(
     Returns:
         The replies in the order of `refs`. A failed call's exception is returned in place of its reply.
     """
-    name = getattr(method, "__name__", None)
     targets = [require_ref(ref, "broadcast") for ref in refs]
-    if not isinstance(name, str) or isinstance(method, MethodType):
-        raise TypeError(f"broadcast takes a message of the class, such as Cart.total, not {method!r}")
-    if inspect.isasyncgenfunction(method):
-        raise TypeError(f"{name} streams its reply, and broadcast waits for one answer each: iterate over it")
+    classes = {target._actor_type for target in targets}
+    if not classes and not hasattr(method, "func"):  # a partial has a name only in its class
+        _broadcast_name(None, method)  # a wrong method is an error even without targets
+    names = {actor: _broadcast_name(actor, method) for actor in classes}
 
     async def ask(target: ActorRef) -> R:
-        return cast(R, await getattr(target, name)(*args, **kwargs))
+        return cast(R, await getattr(target, names[target._actor_type])(*args, **kwargs))
 
     return cast(list[R], await asyncio.gather(*map(ask, targets), return_exceptions=True))
+
+
+def _broadcast_name(actor: ActorType | None, method: object) -> str:
+    name = message_name(actor, method)
+    if name is None:
+        raise TypeError(f"broadcast takes a message of the class, such as Cart.total, not {method!r}")
+    message = None if actor is None else actor.messages.get(name)
+    if inspect.isasyncgenfunction(method) or (message is not None and message.streams):
+        raise TypeError(f"{name} streams its reply, and broadcast waits for one answer each: iterate over it")
+    return name
 
 
 @asynccontextmanager

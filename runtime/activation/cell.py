@@ -340,7 +340,7 @@ class Cell(Mailbox):
                 return True
             self.actor = None
             raise
-        except (Exception, SystemExit) as error:
+        except (Exception, SystemExit, BaseExceptionGroup) as error:
             self.actor = None
             self.host.start_failed(self, error)
             return False
@@ -639,9 +639,16 @@ class Cell(Mailbox):
             task.add_done_callback(clean_up)
 
     async def _readers_done(self) -> bool:
-        """Wait for the blocking side turns; return False if the cell began to retire meanwhile."""
+        """Wait for the blocking side turns; return False if the cell began to retire meanwhile.
+
+        If that takes long, calls of `on_terminated` move to the head of the queue: a reader may be waiting for one.
+        """
+        may_have_notices = self.kind.actor.cls.on_terminated is not Actor.on_terminated
         while self.side and self.side.blocking:
-            await self.side.unblocked()
+            await self.side.unblocked(is_timed=may_have_notices)
+            if self._has_readers() and self.queue and self.host.queues.promote(self.queue, "on_terminated"):
+                break
+            may_have_notices = False
         return self.retiring is None
 
     @property
@@ -751,3 +758,5 @@ class Cell(Mailbox):
     def run_hook(self, message: Message, *args: Any) -> None:
         """Queue a hook like a told message. If it raises, the actor fails."""
         self.accept((message, args, None, None, 0, math.inf, (), None))
+        if self.side is not None:
+            self.side.limit_wait()

@@ -1,7 +1,7 @@
 """Finds the tasks that handlers have started, so that they can be cancelled with their activation.
 
 A task inherits its creator's context, which holds the current turn. While a loop has few tasks, they are scanned when
-an activation ends, and the loop is left as the application configured it.
+an activation ends.
 
 With many tasks, a scan for each ending activation would take quadratic time. A `TaskIndex` then becomes the loop's task
 factory and records new tasks. It calls the application's factory, if there is one, and puts it back when the tasks are

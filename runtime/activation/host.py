@@ -225,7 +225,7 @@ class Host:
 
         Without the limit, a caller whose turns all finish inline would never yield to the loop.
         """
-        if self._window_open:
+        if self._window_open or not self.loop.is_running():  # the caller may run a second loop in this thread
             return False
         self._window_open = True
         self.inline_until = now + INLINE_WINDOW
@@ -477,7 +477,7 @@ class Host:
             try:
                 async with asyncio.timeout(self.lifecycle.patience):
                     await cell.run_on_stop(actor, reason)
-            except (Exception, SystemExit) as error:
+            except (Exception, SystemExit, BaseExceptionGroup) as error:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
         await cell.end_tasks()
         cell.actor = None
@@ -685,6 +685,9 @@ class Host:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         stop_indexing(self.loop)
+        if (guard := self.runners.exit_guard) is not None:
+            self.runners.exit_guard = None
+            guard.release()
 
     # ---- for cells ---------------------------------------------------------------------------------
 

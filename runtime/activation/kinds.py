@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
-from ...actors.keys import plain_key
+from ...actors.keys import key_for
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, class_blob, class_from_blob
 from ...actors.placement import Labels
@@ -234,8 +234,8 @@ class Kinds:
         if kind is None or kind.actor.cls is not cls:
             cls = unsubscripted(cls)
             kind = self._keyed[cls] = self._checked(cls)
-        if type(key) is not str:
-            key = plain_key(key)
+        if type(key) is not str and type(key) is not int:
+            key = key_for(cls, key)
         check_key(key)
         if is_spawned(key):
             raise TypeError(

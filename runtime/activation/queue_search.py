@@ -98,3 +98,14 @@ class QueueSearch:
         if (index := self._indexes.get(id(queue))) is not None:
             index.taken(envelope)
         return envelope
+
+    def promote(self, queue: deque[Envelope], method: str) -> bool:
+        """Move the calls of one method to the head of the queue, in order; return whether there are any."""
+        first = [envelope for envelope in queue if envelope[0].name == method]
+        if first:
+            rest = [envelope for envelope in queue if envelope[0].name != method]
+            queue.clear()
+            queue.extend(first + rest)
+            if id(queue) in self._indexes:
+                self._indexes[id(queue)] = QueueIndex(queue)
+        return bool(first)

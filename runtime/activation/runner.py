@@ -27,6 +27,7 @@ from contextvars import Context
 from typing import Any, Final, Protocol, cast
 
 from ...actors.turn import Turn, current_turn, set_turn
+from .exit_guard import ExitGuard
 
 SLICE = 0.003
 """Seconds that one drain may run before it yields to the loop."""
@@ -178,6 +179,7 @@ class Runners:
         self.depth = 0
         self.parked: list[Runner] = []
         self.is_closed = False
+        self.exit_guard: ExitGuard | None = None
         self.moved = _mover()
 
     def renew(self) -> None:
@@ -195,6 +197,8 @@ class Runners:
             runner = self.parked.pop()
             runner.give(job)
             return runner
+        if self.exit_guard is None and not self.is_closed:
+            self.exit_guard = ExitGuard.acquire(self.loop)
         return Runner(self, job)
 
     def begin(self, runner: Runner, turn: Turn, running: Any) -> Any:

@@ -9,6 +9,9 @@ from .envelope import Envelope, Sink, key_of
 SideTurn = tuple[Envelope, "asyncio.Task[None]", float, bool]
 """(message, task, monotonic start time, whether it blocks exclusive turns)."""
 
+NOTICE_DELAY = 0.25
+"""Seconds that `on_terminated` keeps its place behind a message which waits for readers."""
+
 
 class SideTurns(dict[int, SideTurn]):
     """The running side turns by turn number. Change it only with `add` and `remove`.
@@ -19,6 +22,7 @@ class SideTurns(dict[int, SideTurn]):
 
     blocking = 0
     _unblocked: asyncio.Future[None] | None = None
+    _timer: asyncio.TimerHandle | None = None
     _by_call: dict[object, int] | None = None
     """Turn numbers by `key_of`. Built by the first search, because most side turns are never looked for."""
 
@@ -35,13 +39,29 @@ class SideTurns(dict[int, SideTurn]):
         self.blocking -= blocks
         if self._by_call is not None and self._by_call.get(key := key_of(envelope)) == turn:
             del self._by_call[key]
-        if self._unblocked is not None and not self.blocking and not self._unblocked.done():
-            self._unblocked.set_result(None)
+        if self._unblocked is not None and not self.blocking:
+            self._wake()
 
-    async def unblocked(self) -> None:
-        """Wait until the last blocking turn ends. Only the cell's drain task may wait."""
+    async def unblocked(self, *, is_timed: bool) -> None:
+        """Wait until the last blocking turn ends, or `NOTICE_DELAY` if timed. Only the cell's drain task may wait."""
         self._unblocked = asyncio.get_running_loop().create_future()
-        await self._unblocked
+        if is_timed:
+            self.limit_wait()
+        try:
+            await self._unblocked
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._unblocked = self._timer = None
+
+    def limit_wait(self) -> None:
+        """Make a pending `unblocked` return within `NOTICE_DELAY`."""
+        if self._unblocked is not None and self._timer is None:
+            self._timer = self._unblocked.get_loop().call_later(NOTICE_DELAY, self._wake)
+
+    def _wake(self) -> None:
+        if self._unblocked is not None and not self._unblocked.done():
+            self._unblocked.set_result(None)
 
     def turn_of(self, sink: Sink, number: int) -> int | None:
         """Return the number of the turn that handles a call, if there is one."""

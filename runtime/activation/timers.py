@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.context import Timer
 from ...actors.messages import Message
+from ...actors.method_names import own_message
 from ...actors.reminders import Cron
 
 if TYPE_CHECKING:
@@ -79,10 +80,8 @@ def timer_message(cell: Cell, first: float, every: float | Cron | None, method: 
     Raises:
         TypeError: If the method is not a handler of the actor, or a delay is invalid.
     """
-    message = cell.kind.actor.messages.get(getattr(method, "__name__", ""))
-    owner = getattr(method, "__self__", None)
-    is_own = owner is cell.actor or (cell.actor is None and type(owner) is cell.kind.actor.cls)  # in its `__init__`
-    if message is None or not is_own or message.streams:
+    message = own_message(cell.kind.actor, cell.actor, method)
+    if message is None or message.streams:
         raise TypeError(f"a timer takes a message of the actor itself, such as self.flush, not {method!r}")
     if not first >= 0 or not (every is None or isinstance(every, Cron) or every > 0):
         raise TypeError(f"a timer takes seconds: at least 0 for after(), more than 0 for every(); not {first!r}")

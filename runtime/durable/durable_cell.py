@@ -37,12 +37,14 @@ from ringcast.errors import (
 from ...actors.actor import Actor
 from ...actors.blame import Blame, blame
 from ...actors.durable import DurableActor
+from ...actors.method_names import own_message
 from ...actors.reminders import Schedule
 from ...actors.turn import current_turn
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
 from ..activation.context import ActivationContext, open_transaction
 from ..activation.envelope import Envelope
+from ..activation.handler_tasks import tasks_by_cell
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
 from ..activation.outcomes import classify_error
 from ..activation.runner import DONE, Suspended
@@ -79,6 +81,7 @@ class DurableCell(Cell):
     transaction: Transaction | None
 
     __slots__ = (
+        "_background_ver",
         "_claimed",
         "_form",
         "_is_stale",
@@ -115,6 +118,8 @@ class DurableCell(Cell):
         """Whether another activation may own the row, or its content is unknown."""
         self._operation = 0
         self._ver = 0
+        self._background_ver = -1
+        """The row's version when a handler's task last ran outside a transaction."""
         self.last_saved = b""
         """The encoded state as of the last save, or of the start."""
         self._is_stored = False
@@ -455,6 +460,18 @@ class DurableCell(Cell):
             alarms.store_requests -= has_ticks
         self._ver += 1
 
+    def note_task_step(self) -> None:
+        """Record that a task which a writing turn started is about to run."""
+        if self.transaction is None or self.is_saving:
+            self._background_ver = self._ver + self.is_saving
+
+    @property
+    def has_background_work(self) -> bool:
+        """Whether a background task may have changed the state since the last save."""
+        if self.host.loop.get_task_factory() is None:  # steps are not reported, as in a simulation
+            return self in tasks_by_cell(self.host)
+        return self._background_ver >= self._ver
+
     def snapshot(self) -> bytes | None:
         """Encode the current state; return None if there is none or it cannot be encoded."""
         try:
@@ -571,8 +588,8 @@ class DurableCell(Cell):
             raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
         if not isinstance(when, Schedule):
             raise TypeError(f"remind({name!r}, {when!r}): it takes At(when), Every(seconds) or Cron(pattern, tz)")
-        message = self.kind.actor.messages.get(getattr(method, "__name__", ""))
-        if message is None or getattr(method, "__self__", None) is not self.actor or message.options.read_only:
+        message = own_message(self.kind.actor, self.actor, method)
+        if message is None or message.options.read_only:
             raise TypeError(
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
             )

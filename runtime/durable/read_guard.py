@@ -57,12 +57,12 @@ class ReadGuard:
         return size <= LARGE_STATE or self.has_found_change or steps <= FIRST_STEPS + CHECKED_BYTES // size
 
     def before_transaction(self) -> None:
-        """Undo what unchecked steps have changed."""
+        """Undo what unchecked steps have changed, unless that could also undo the work of a background task."""
         cell = self.cell
         cell.has_unchecked_reads = False
-        if cell.snapshot() != cell.last_saved:
+        if cell.snapshot() != cell.last_saved and not cell.has_background_work:
             self.has_found_change = True
-            what = "a read_only handler or a background task changed the state; the change is undone"
+            what = "a read_only handler or a callback changed the state; the change is undone"
             cell.host.log.error(what, actor=cell.name, handlers=sorted(self._steps))
             cell.restore(cell.last_saved)
 

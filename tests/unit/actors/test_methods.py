@@ -1,5 +1,6 @@
 """Whatever Python accepts as an async method is a message, and the rest is refused with the reason."""
 
+import asyncio
 import contextlib
 import dataclasses
 import functools
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 import wrapt
 
-from ringcast import Actor, DurableActor, Node, WrongArguments, handler
+from ringcast import Actor, DurableActor, Every, Node, WrongArguments, broadcast, handler
 from ringcast.actors.actor import actor_type
 
 
@@ -57,6 +58,10 @@ def plain(self: object, n: int) -> int:
 
 DECORATORS: list[Any] = [wrapped, bare, proxied, Descriptor, functools.partialmethod, functools.singledispatchmethod]
 partial_method: Any = functools.partialmethod
+
+
+class Stored(DurableActor[list[int]], name="methods.Stored"):
+    pass
 
 
 class Mixin:
@@ -136,3 +141,29 @@ def test_a_rebuilt_class_keeps_its_keywords() -> None:
 
     options = Cart.__class_options__
     assert (options.name, options.mailbox, options.expose) == ("methods.Cart", 7, True)
+
+
+async def test_timers_reminders_and_broadcast_take_decorated_methods(ringcast_node: Node) -> None:
+    ticks = asyncio.Queue[str]()
+
+    async def tick(self: Any, source: str) -> None:
+        await self.context.forget(source)
+        ticks.put_nowait(source)
+
+    async def arm(self: Any) -> None:
+        self.context.after(0, self.tick, "timer")
+        self.context.after(0, self.second)
+        await self.context.remind("reminder", Every(0.01), self.tick, "reminder")
+        with pytest.raises(TypeError, match="of the actor itself"):
+            self.context.after(0, object.__new__(self.__class__).tick)
+
+    for number, decorate in enumerate(DECORATORS):
+        body = {"__qualname__": f"<locals>.Clock{number}", "double": decorate(double), "tick": decorate(tick)}
+        body |= {"arm": arm, "first": partial_method(tick, "first"), "second": partial_method(tick, "second")}
+        cls: Any = type("Clock", (Stored,), body, name=f"methods.Clock{number}")
+        ref = ringcast_node.ref(cls, "a")
+        await ref.arm()
+        assert {await ticks.get() for _ in range(3)} == {"timer", "second", "reminder"}, decorate
+        assert await broadcast([ref], cls.double, 2) == [4], decorate
+        await broadcast([ref], cls.second)
+        assert ticks.get_nowait() == "second"

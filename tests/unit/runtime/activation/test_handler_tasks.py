@@ -51,8 +51,13 @@ async def end_an_actor(node: Node) -> object:
     return asyncio.get_running_loop().get_task_factory()
 
 
-async def test_a_loop_with_few_tasks_is_left_alone(here: Place) -> None:
-    assert await end_an_actor(here.node) is None
+async def test_a_loop_with_few_tasks_is_not_indexed(here: Place) -> None:
+    assert not isinstance(await end_an_actor(here.node), TaskIndex)
+    own = asyncio.sleep(0)
+    assert asyncio.create_task(own).get_coro() is own
+    assert "Event.wait()" in repr(await started(here.node.ref(Starter, "a")))
+    await here.node.leave()
+    assert asyncio.get_running_loop().get_task_factory() is None
 
 
 @pytest.mark.usefixtures("crowd")

@@ -6,7 +6,7 @@ import math
 import sys
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from structlog.testing import capture_logs
@@ -33,11 +33,17 @@ from ringcast import (
     props,
     retry,
     tell,
+    testing,
     using,
 )
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, new_cluster
 
 QUICK = Backoff(first=0.001, factor=1)
+
+
+class Seat(NamedTuple):
+    row: str
+    number: int
 
 
 class Picture:
@@ -59,6 +65,18 @@ class Tool(Actor, name="ordinary.Tool", expose=True, supervision=OneForOne(backo
     @handler(read_only=True)
     async def read_and_exit(self, waits: bool) -> None:
         await self.exit(waits)
+
+    async def exit_in_task(self, how: str) -> None:
+        if how == "group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.exit(True))
+        elif how == "thread":
+            await asyncio.gather(asyncio.to_thread(sys.exit, "no such file"))
+        else:
+            await asyncio.wait_for(self.exit(False), 30)
+
+    async def row(self) -> Any:
+        return self.context.key.row
 
     async def show(self, picture: Picture, waits: bool) -> Picture:
         pictures.add(picture)
@@ -132,6 +150,27 @@ class Watcher(DurableActor[list[str]], name="ordinary.Watcher"):
     async def on_terminated(self, ref: Any, reason: str) -> None:
         self.state.append(reason)
         gates.let_go("ended")
+
+
+class Patient(Actor):
+    def __init__(self) -> None:
+        self._notice = asyncio.Event()
+
+    async def watch(self, ref: Any) -> None:
+        await self.context.watch(ref)
+
+    async def end(self, ref: Any) -> None:
+        await self.context.stop(ref)
+
+    @handler(read_only=True)
+    async def wait(self) -> bool:
+        return await self._notice.wait()
+
+    async def has_notice(self) -> bool:
+        return self._notice.is_set()
+
+    async def on_terminated(self, ref: Any, reason: str) -> None:
+        self._notice.set()
 
 
 async def test_a_waiting_reader_does_not_hold_back_on_terminated(here: Place) -> None:
@@ -259,3 +298,52 @@ async def test_a_client_without_an_address_finds_the_local_node_and_its_successo
             await eventually(lambda: client.node == second.id, 30)
     with pytest.raises(Unreachable, match="announces itself on this machine"):
         await Client(cluster=new_cluster(), connect_timeout=0.05).start()
+
+
+async def test_system_exit_in_a_handlers_task_fails_only_the_actor(place: Place) -> None:
+    tool = place.node.ref(Tool, "a")
+    for how in ("wait_for", "thread", "group"):
+        epoch = await tool.epoch()
+        with pytest.raises(RemoteError, match="SystemExit: no such file"):
+            await tool.exit_in_task(how)
+        assert await tool.epoch() > epoch
+
+
+@pytest.mark.parametrize("pause", [0, 1])
+@testing.simulated
+async def test_on_terminated_overtakes_a_writer_that_waits_for_a_reader(pause: float) -> None:
+    async with testing.cluster(1, hosts=[__name__]) as nodes:
+        patient, mailer = nodes.ref(Patient, "a"), nodes.ref(Mailer, "a")
+        await mailer.ping()
+        await patient.watch(mailer)
+        calls = asyncio.gather(patient.wait(), patient.has_notice())
+        await asyncio.sleep(pause + 0.1)
+        await nodes.ref(Patient, "b").end(mailer)
+        assert list(await calls) == [True, True]
+
+
+async def test_a_named_tuple_key_keeps_its_fields(place: Place) -> None:
+    tool = place.node.ref(Tool, Seat("f", 7))
+    assert await tool.row() == "f"
+    async with Client(place.owner.address, cluster=place.owner.cluster) as client:
+        for same in (place.node.ref(Tool, ("f", 7)), client.ref(Tool, Seat("f", 7))):
+            assert await same.epoch() == await tool.epoch()
+
+
+async def test_a_named_tuple_key_has_the_state_of_the_plain_tuple(here: Place) -> None:
+    auction = here.node.ref(Auction, Seat("f", 7))
+    await auction.bid(1)
+    await here.node.stop(auction)
+    assert await here.node.ref(Auction, ("f", 7)).bid(2) == [1, 2]
+
+
+def test_a_second_loop_in_the_nodes_thread_is_told_what_to_do() -> None:
+    node = Node(cluster=new_cluster(), discovery=[])
+    with asyncio.Runner() as first:
+        first.run(node.start())
+        tool = node.ref(Tool, "a")
+        epoch = first.run(tool.epoch())
+        with pytest.raises(RuntimeError, match="another event loop"):
+            asyncio.run(tool.show(Picture(), True))
+        assert first.run(tool.epoch()) == epoch
+        first.run(node.leave())

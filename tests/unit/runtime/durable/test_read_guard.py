@@ -26,6 +26,13 @@ class Shelf(DurableActor[list[Any]], name="test.GuardedShelf"):
         items.append(item)
         return len(self.state)
 
+    async def add_later(self) -> None:
+        self._task = asyncio.create_task(self.add("background", 0.05))
+
+    @handler(read_only=True)
+    async def join(self) -> None:
+        await self._task
+
     @handler(read_only=True)
     async def look(self, how: str = "") -> int:
         if how == "later":
@@ -87,3 +94,13 @@ async def test_a_stream_is_blamed_only_for_its_own_changes() -> None:
         with pytest.raises(StoreError, match="read_only handler watch changed"):
             await writing
         assert await shelf.add("y") == 2
+
+
+@pytest.mark.parametrize("size", [1, CHECKED_BYTES])
+async def test_reads_do_not_undo_the_change_of_a_background_task(ringcast_node: Node, size: int) -> None:
+    shelf = ringcast_node.ref(Shelf, "s")
+    await shelf.add("x" * size)
+    await shelf.add_later()
+    await shelf.join()
+    assert [await shelf.look() for _ in range(3)] == [2, 2, 2]
+    assert await shelf.add("y") == 3

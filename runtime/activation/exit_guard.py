@@ -1,0 +1,119 @@
+"""Keeps `SystemExit` in a task that a handler started from ending the event loop.
+
+asyncio lets `SystemExit` escape from any task and from the loop itself, before the code that awaits the task sees it.
+Only a task factory can intervene. `ExitGuard` makes the tasks of turns raise it inside a `BaseExceptionGroup`, which
+asyncio treats like other exceptions, ``except Exception`` does not catch, and `blame` counts as the actor's failure.
+Other tasks are created as they would be without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine, Generator
+from types import CoroutineType
+from typing import Any
+
+from ...actors.turn import Turn, current_turn, running_turn
+
+
+class ExitGuard:
+    """A loop's task factory, from the first turn on it until its last node stops."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Wrap the loop's current factory."""
+        self._loop = loop
+        self._inner = inner = loop.get_task_factory()
+        self._users = 0
+        self._factory = _guarding(inner)
+        vars(self._factory)["exit_guard"] = self
+
+    @classmethod
+    def acquire(cls, loop: asyncio.AbstractEventLoop) -> ExitGuard:
+        """Return the loop's guard, installing one if necessary."""
+        guard: ExitGuard | None = getattr(loop.get_task_factory(), "exit_guard", None)
+        if guard is None:
+            guard = cls(loop)
+            with contextlib.suppress(NotImplementedError):  # simulated loops have no task factories
+                loop.set_task_factory(guard._factory)
+        guard._users += 1
+        return guard
+
+    def release(self) -> None:
+        """Put the wrapped factory back after the last user, unless the application has set another one meanwhile."""
+        self._users -= 1
+        if not self._users and self._loop.get_task_factory() is self._factory:
+            self._loop.set_task_factory(self._inner)
+
+
+def _guarding(inner: Any) -> Callable[..., Any]:
+    """Return a task factory. Every task pays for the call, and a function is the cheapest callable."""
+
+    def create_task(loop: asyncio.AbstractEventLoop, coro: Any, /, context: Any = None, **options: Any) -> Any:
+        turn = running_turn() if context is None else context.get(current_turn)
+        if turn is not None and type(coro) is CoroutineType:
+            coro = _GuardedCoroutine(coro, turn)
+        if inner is None and not options:
+            return asyncio.Task(coro, loop=loop, context=context)
+        if context is not None:
+            options["context"] = context
+        return asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
+
+    return create_task if inner is None else _FactoryProxy(create_task, inner)
+
+
+class _FactoryProxy:
+    """A factory with the attributes of the one it wraps, by which libraries recognise asyncio's eager factory."""
+
+    def __init__(self, create_task: Callable[..., Any], inner: object) -> None:
+        self._create_task, self._inner = create_task, inner
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return self._create_task(*args, **options)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+
+class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
+    """A proxy for a task's coroutine. Unlike an ``async def`` wrapper, it keeps the task's repr and stack."""
+
+    __slots__ = ("_coro", "_durable")
+
+    def __init__(self, coro: Any, turn: Turn) -> None:
+        self._coro = coro
+        cell, _, envelope = turn
+        self._durable = cell if cell.kind.is_durable and not envelope[0].options.read_only else None
+
+    def send(self, value: Any = None, /) -> Any:
+        if self._durable is not None:
+            self._durable.note_task_step()
+        try:
+            return self._coro.send(value)
+        except SystemExit as error:
+            raise _grouped(error) from None
+
+    __next__ = send  # pyright: ignore[reportAssignmentType]
+
+    def throw(self, *thrown: Any) -> Any:
+        if self._durable is not None:
+            self._durable.note_task_step()
+        try:
+            return self._coro.throw(*thrown)
+        except SystemExit as error:
+            raise _grouped(error) from None
+        finally:
+            del thrown  # its traceback refers to this frame
+
+    def close(self) -> None:
+        self._coro.close()
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._coro, name)
+
+
+def _grouped(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
+    return BaseExceptionGroup(f"a task of the actor raised SystemExit: {error}", [error])
