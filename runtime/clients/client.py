@@ -260,8 +260,8 @@ class Client(TopicAccess, TaskMethods):
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or the key has an unsupported type.
         """
+        key = plain_key(key)
         if isinstance(cls, str):
-            key = plain_key(key)
             check_key(key)
             return self._kinds.ref_by_name(cls, key, None)
         return cast(ActorT, self._kinds.ref(cls, key))

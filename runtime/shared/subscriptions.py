@@ -20,6 +20,7 @@ from ringcast.errors import NOT_SENT, ActorStopped
 
 from ...actors.context import Timer
 from ...actors.messages import TIMEOUT_MAX
+from ...actors.method_names import own_message
 from ...actors.naming import find_class, travels_by_value, wire_name
 from ...actors.topics import Inbox, Topic, WhenFull
 from ...actors.verbs import using
@@ -224,8 +225,8 @@ class Subscriptions:
             cell._open(f"{what}()")
         if method is None and what == "unsubscribe":
             return None
-        message = cell.kind.actor.messages.get(getattr(method, "__name__", ""))
-        if message is None or message.streams or getattr(method, "__self__", None) is not cell.actor:
+        message = own_message(cell.kind.actor, cell.actor, method)
+        if message is None or message.streams:
             raise TypeError(f"{what} takes a message of the actor itself, such as self.paid, not {method!r}")
         return message.name
 

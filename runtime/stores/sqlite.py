@@ -35,6 +35,7 @@ from .interfaces import Claim, Claimed, Told, Write, Written, settle
 from .sqlite_file import CHECKPOINT, SQLiteFile
 from .sqlite_jobs import (
     PRUNE_SLICE,
+    PRUNE_SLICE_IDLE,
     Answer,
     Job,
     claiming,
@@ -184,15 +185,17 @@ class SQLiteStore:
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
-        total = 0
+        total, size = 0, PRUNE_SLICE
         while True:
+            groups = self._file.groups
             done: asyncio.Future[int] = self._future()
-            self._submit(Job(partial(prune, now), partial(settle, done), PRUNE_SLICE // 2, is_short=False))
+            self._submit(Job(partial(prune, now, size), partial(settle, done), size // 2, is_short=False))
             count = await done
             total += count
-            if count < PRUNE_SLICE:
+            if count < size:
                 return total
             await asyncio.sleep(max(self._file.last, 0.005))  # other processes poll for the lock, so leave it free
+            size = min(size + PRUNE_SLICE, PRUNE_SLICE_IDLE) if self._file.groups == groups + 1 else PRUNE_SLICE
 
     async def close(self) -> None:
         """See `Store`."""

@@ -156,7 +156,7 @@ class SQLiteFile:
         try:
             with contextlib.suppress(LogLost):  # SQLite still has the deleted WAL open
                 self._guard.check()
-        except (FileChanged, sqlite3.Error):
+        except (FileChanged, sqlite3.Error, OSError):
             return False
         return is_settled(self._connection, self.path, self._retry_busy)
 

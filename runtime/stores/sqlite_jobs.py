@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 __all__ = [
     "PARAMETERS",
     "PRUNE_SLICE",
+    "PRUNE_SLICE_IDLE",
     "TABLES",
     "Answer",
     "Job",
@@ -37,7 +38,9 @@ __all__ = [
 ]
 
 PRUNE_SLICE = 250
-"""Maximum expired replies deleted in one transaction, during which all saves to the file wait."""
+"""Expired replies deleted in one transaction, during which all saves to the file wait."""
+PRUNE_SLICE_IDLE = 2000
+"""The size to which slices grow while this store saves nothing. Each slice costs a sync and a pause."""
 
 _KEYS_MAX = 512
 """Maximum keys per query. Before SQLite 3.32, a statement has at most 999 parameters."""
@@ -158,9 +161,9 @@ def due(
     return connection.execute(_DUE, (before, *(after or (float("-inf"), "")), limit)).fetchall()
 
 
-def prune(now: float, connection: sqlite3.Connection) -> int:
-    """Delete up to `PRUNE_SLICE` expired replies and return their number."""
-    return connection.execute(_PRUNE, (now, PRUNE_SLICE)).rowcount
+def prune(now: float, limit: int, connection: sqlite3.Connection) -> int:
+    """Delete up to `limit` expired replies and return their number."""
+    return connection.execute(_PRUNE, (now, limit)).rowcount
 
 
 def items(id: str, after: str | None, limit: int, connection: sqlite3.Connection) -> list[tuple[str, bytes]]:

@@ -491,6 +491,16 @@ async def test_a_file_that_is_none_is_named(rubbish: Path) -> None:
         await store.prune(0.0)
 
 
+async def test_closing_ends_when_the_file_cannot_be_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(self: object) -> None:
+        raise OSError("input/output error")
+
+    store = SQLiteStore(tmp_path / "state.db")
+    await store.open()
+    monkeypatch.setattr(type(store._file._guard), "check", fail)
+    await asyncio.wait_for(store.close(), 30)
+
+
 async def test_what_waits_at_the_end_is_done(tmp_path: Path) -> None:
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
