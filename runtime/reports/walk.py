@@ -52,9 +52,30 @@ def batches(items: dict[Any, T]) -> Iterator[list[T]]:
             seen, last = seen + len(batch), batch[-1]
             yield batch
     except RuntimeError:
-        rest = list(islice(reversed(items.values()), max(len(items) - seen + LOOK_BACK, 0)))
+        yield from _rest(items, seen, last)
+
+
+def _rest(items: dict[Any, T], seen: int, last: object) -> Iterator[list[T]]:
+    """Yield the values behind `last`, the value number `seen`. One step copies about half of the dict at most.
+
+    Smaller steps are not possible, because a dict can be entered only at its two ends.
+    """
+    middle, front = len(items) // 2, list[T]()
+    if seen >= middle:
+        back = list(islice(reversed(items.values()), max(len(items) - seen + LOOK_BACK, 0)))
         unseen = max(len(items) - seen, 0)
-        del rest[next((at for at in range(unseen, len(rest)) if rest[at] is last), unseen) :]
-        while rest:
-            yield rest[-BATCH:]
-            del rest[-BATCH:]
+        del back[next((at for at in range(unseen, len(back)) if back[at] is last), unseen) :]
+    else:
+        back = list(islice(reversed(items.values()), len(items) - middle))
+        yield []
+        front = list(islice(items.values(), max(min(middle, len(items) - len(back) + BATCH), 0)))
+        yield []
+        border = set(map(id, back[-LOOK_BACK:]))  # removals between the two copies make them overlap
+        while front and id(front[-1]) in border:
+            front.pop()
+        seen = min(seen, len(front))
+        seen = next((at for at in range(seen, max(seen - LOOK_BACK, 0), -1) if front[at - 1] is last), seen)
+    for copy, first in ((front, seen), (back, 0)):
+        while copy:  # what was seen is freed in batches too
+            yield copy[max(len(copy) - BATCH, first) :]
+            del copy[-BATCH:]

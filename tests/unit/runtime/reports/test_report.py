@@ -140,6 +140,18 @@ def test_a_walk_meets_each_value_once_though_the_dict_changes(removed: range, ad
     assert set(met) >= items.keys()
 
 
+@pytest.mark.parametrize("quiet_steps", [0, 10])
+def test_a_walk_meets_each_lasting_value_once_though_the_dict_changes_at_every_step(quiet_steps: int) -> None:
+    items, met = {number: number for number in range(2000)}, list[int]()
+    for step, batch in enumerate(walk.batches(items)):
+        met += batch
+        if step >= quiet_steps:
+            del items[step], items[1999 - step]
+            items[2000 + step] = 2000 + step
+    assert len(met) == len(set(met))
+    assert set(met) >= {number for number in items if number < 2000}
+
+
 def test_no_part_of_a_node_replaces_the_verb_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
     class Verbs(UserDict[str, object]):
         def __setitem__(self, name: str, verb: object) -> None:
