@@ -1,4 +1,4 @@
-"""Member processes for the parts `locks` and `topics`, each driven through an actor that runs on it."""
+"""Member processes for the parts `locks`, `plan` and `topics`, each driven through an actor that runs on it."""
 
 from __future__ import annotations
 
@@ -24,6 +24,10 @@ class Probe(Actor):
 
     async def take(self, message: object) -> None:
         self.count += 1
+
+    async def block(self, seconds: float) -> None:
+        """Occupy the loop but no core, so that more nodes than cores can be loaded."""
+        time.sleep(seconds)  # noqa: ASYNC251
 
     async def counted(self) -> int:
         return self.count
