@@ -68,7 +68,8 @@ def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list
             if name is not None and found is None:
                 raise NotAllowed(
                     f"{what}: node {host.node_id} cannot use {name}. Without pickle it runs only functions declared "
-                    f"with @task, on types from modules that it has imported"
+                    f"with @task, on types from modules that it has imported. Declare it, or set "
+                    f"NodeConfig(pickle=True), which is not the default without TLS or in a simulation"
                 )
     return ValueFormat(shared, what, of, schema, functions[0]), functions[1:]
 

@@ -126,6 +126,10 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
     def _items(self) -> StoredItems:
         return StoredItems(self)
 
+    async def get(self, key: str) -> bytes | None:
+        """See `Part`. A recent value is returned without the work of a bulk read."""
+        return self._recent.get(key) or await super().get(key)
+
     async def _read(self, keys: list[str]) -> dict[str, bytes]:
         found = {key: value for key in keys if (value := self._recent.get(key)) is not None}
         if len(found) < len(keys):

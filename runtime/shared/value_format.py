@@ -25,7 +25,7 @@ KEY_MAX = 400
 
 def key_text(key: object) -> str:
     """Return the unambiguous ASCII text of a key. Stored data depends on it. Raise `TypeError` for an invalid key."""
-    if type(key) is not str:
+    if type(key) is not str and type(key) is not int:
         key = plain_key(key)
     check_key(key)
     text = ascii(key)
