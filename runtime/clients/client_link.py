@@ -389,7 +389,7 @@ class ClientLink(Link):
         if is_task:
             call.receipt.set_result(None)
             call.add_done_callback(lambda _: router.calls.pop(number, None))
-            self.gateway.tasks.run_for_client(call, f"{frame.class_name}:{frame.method}", frame.sealed)
+            self.gateway.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
             return
         if route.link is not None:
             self.spend(seconds)

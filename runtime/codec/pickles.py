@@ -33,6 +33,7 @@ from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
 from .local_objects import local_reason
 from .scripts import Selection, adopted, definition_of, script_class, script_name
+from .tables import reduce_frame
 
 _BUILT_WITH_ARGUMENTS = (str, bytes, int, float, tuple, frozenset)
 """Types whose subclasses often have a constructor that does not accept what pickle passes to it."""
@@ -151,7 +152,9 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
                 self._checked.add(type(obj))
                 refuse_detached(obj, self._refused)
                 _check_constructor(obj)
-            return reduce_error(obj) if isinstance(obj, BaseException) else super().reducer_override(obj)
+            if isinstance(obj, BaseException):
+                return reduce_error(obj)
+            return reduce_frame(obj) or super().reducer_override(obj)
 
     return cast("Callable[..., pickle.Pickler]", Pickler)
 

@@ -117,6 +117,8 @@ class Guard:
                 self._log.error("authorize returned neither True, False nor a reason", returned=repr(verdict)[:200])
                 verdict = "the hook returned an invalid result; see the node's log"
             reason = f": {verdict}" if verdict else ""
+            if caller.role == NODE and class_name.startswith(BUILT_IN):
+                reason += f"; shared objects need the hook to allow nodes the classes that begin with {BUILT_IN!r}"
             raise NotAllowed(f"{actor}.{method}: authorize refused {caller.role} {caller.name}{reason}")
 
     def frame_filter(self, link: Link, seals: Seals) -> FrameFilter | None:

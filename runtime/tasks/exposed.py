@@ -20,6 +20,7 @@ from .dispatcher import Dispatcher
 from .options import declaration_of, declared
 
 if TYPE_CHECKING:
+    from ...security.identity import Identity
     from ..config import NodeConfig
     from ..links.authorization import Guard
     from ..links.calls import Call
@@ -60,7 +61,7 @@ class ExposedTasks:
         calls.verbs.update({RUN: self._run, CANCEL: self._cancel})
         guard.open_verbs.update((RUN, CANCEL))
 
-    def run_for_client(self, call: Call, name: str, sealed: bytes) -> None:
+    def run_for_client(self, call: Call, caller: Identity, name: str, sealed: bytes) -> None:
         """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""
 
         def settle(task: asyncio.Task[Any]) -> None:
@@ -72,6 +73,8 @@ class ExposedTasks:
         try:
             task = self._submit(name, sealed)
         except Exception as error:
+            if isinstance(error, NotAllowed):
+                self._guard.note_refusal(caller, error)
             call.fail(error)
         else:
             task.add_done_callback(settle)
@@ -80,7 +83,6 @@ class ExposedTasks:
     def _submit(self, name: str, sealed: bytes) -> asyncio.Task[Any]:
         function = exposed(name)
         if function is None:
-            self._guard.refused += 1
             raise not_exposed(name, "the node to which the client is connected")
         args, kwargs = self._seals.arguments(sealed)
         return self._tasks.submit(function, *args, **kwargs)
@@ -90,10 +92,17 @@ class ExposedTasks:
         if not (isinstance(link, Link) and type(number) is int and type(name) is str and type(sealed) is bytes):
             raise CodecError("malformed request to run a task")
         caller, connection, config = link.identity, link.connection, self._config
-        if caller is None or exposed(name) is None:
+        if caller is None:
+            return None
+        if exposed(name) is None:
+            self._guard.note_refusal(caller, not_exposed(name, f"node {link.node_id}"))
             return None
         module, _, function = name.partition(":")
-        self._guard.check(caller, module, TASK_KEY, function)
+        try:
+            self._guard.check(caller, module, TASK_KEY, function)
+        except NotAllowed as refused:
+            self._guard.note_refusal(caller, refused)
+            raise
         pending = self._pending.get(link, {})
         if number in pending or len(pending) >= config.client_calls or self._bytes > config.in_flight_bytes:
             raise MailboxFull(f"node {link.node_id} holds too many tasks of limited nodes", certainty=NOT_SENT)

@@ -31,12 +31,12 @@ from ...actors.ref import ActorRef
 from ..codec.error_parts import reduce_error
 from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
+from ..codec.tables import reduce_table
 from .arrays import ArraySharing
 from .files import Files
 from .functions import reduce_cached
 from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
 from .kept import Kept, size_of
-from .tables import reduce_table
 
 _SERIALIZED = (bytes, list, bytearray)
 _SCALARS = NUMBERS | {str}

@@ -9,6 +9,7 @@ import time
 import types
 from collections.abc import AsyncIterator, Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ import pytest_asyncio
 from ringcast import ActorName, Client, CodecError, Identity, Node, NodeConfig, NodeStopped, NotAllowed, Seeds
 from ringcast.runtime.links import revocation
 from ringcast.runtime.tasks import exposed
+from ringcast.security import audit
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
 from tests.unit.runtime.outside import Outside, outside
@@ -69,11 +71,14 @@ async def test_exposed_tasks_run(caller: Client | Node) -> None:
     assert ("work.py" in repr(vars(raised.value))) == isinstance(caller, Node)
 
 
-async def test_nothing_else_does(caller: Client | Node) -> None:
+async def test_nothing_else_does(caller: Client | Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RINGCAST_AUDIT_LOG", str(log := tmp_path / "audit"))
+    monkeypatch.setattr(audit, "_periods", {})
     refused: dict[Any, str] = {os.getpid: "not exposed", work.nap: "not exposed", work.fail_on_three: "credential"}
     for function, reason in refused.items():
         with pytest.raises(NotAllowed, match=reason):
             await caller.submit(function)
+        assert function.__name__ in log.read_text()
     with pytest.raises(NotAllowed, match="options"):
         await caller.tasks(slots=2).submit(work.add, 1)
     with pytest.raises(NotAllowed, match="keep"):

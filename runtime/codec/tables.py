@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import importlib
+from functools import partial
 from typing import Any
 
-from .jobs import FILE_BYTES
+from .buffers import OUT_OF_BAND
 
 _VIEW_BYTES = 16
 """The size of a string view, which Polars omits from its estimate."""
@@ -14,8 +15,6 @@ _VIEW_BYTES = 16
 def reduce_table(table: Any) -> tuple[Any, ...] | None:
     """Return the reduction of a large Polars frame or of a slice of an Arrow table, and otherwise None."""
     match table.__class__.__name__, table.__class__.__module__:
-        case "DataFrame", "polars.dataframe.frame":
-            return _reduce_frame(table)
         case "Table" | "RecordBatch" as kind, "pyarrow.lib" if table.get_total_buffer_size() > 2 * table.nbytes:
             arrow = importlib.import_module("pyarrow")  # a slice's own pickle contains the whole table
             sink = arrow.BufferOutputStream()
@@ -23,24 +22,25 @@ def reduce_table(table: Any) -> tuple[Any, ...] | None:
                 writer.write(table)
             return _read_stream, (sink.getvalue(), kind)
         case _:
-            return None
+            return reduce_frame(table)
 
 
-def _reduce_frame(frame: Any) -> tuple[Any, ...] | None:
-    """Send a frame as Arrow, whose buffers can travel beside the pickle."""
+def reduce_frame(frame: Any) -> tuple[Any, ...] | None:
+    """Return the reduction of a large Polars frame to Arrow, whose buffers need no copy, and otherwise None.
+
+    It names nothing of ringcast, so nodes of every release load it.
+    """
+    if (frame.__class__.__name__, frame.__class__.__module__) != ("DataFrame", "polars.dataframe.frame"):
+        return None
     polars, size = importlib.import_module("polars"), frame.estimated_size()
-    if size < FILE_BYTES or polars.Object in frame.dtypes:
+    if size < OUT_OF_BAND or polars.Object in frame.dtypes or "" in frame.columns:  # `from_arrow` renames ""
         return None
     try:
         table = frame.to_arrow(compat_level=polars.CompatLevel.newest())
     except Exception:  # pyarrow is not installed, or lacks a column's type
         return None
     is_slice = table.get_total_buffer_size() > 2 * size + _VIEW_BYTES * frame.height * frame.width
-    return None if is_slice else (_frame_from, (table,))
-
-
-def _frame_from(table: object) -> object:
-    return importlib.import_module("polars").from_arrow(table, rechunk=False)
+    return None if is_slice else (partial(polars.from_arrow, rechunk=False), (table,))
 
 
 def _read_stream(buffer: object, kind: str) -> object:
