@@ -38,6 +38,7 @@ def test_stories_of_durable_actors(seed: int, monkeypatch: pytest.MonkeyPatch) -
     assert company.store.rows.writes >= company.acknowledged.count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", PLANTED)
 def test_a_mistake_is_found(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     PLANTED[mistake](monkeypatch)

@@ -10,6 +10,7 @@ from benchmarks.scale_members import simulated
 NODES = 9
 
 
+@pytest.mark.slow
 def test_nodes_that_are_put_into_a_view_cost_what_those_do_that_were_let_in(monkeypatch: pytest.MonkeyPatch) -> None:
     let_in = simulated(NODES)
     monkeypatch.setattr(scale_members, "PLACED_FROM", 1)

@@ -68,6 +68,7 @@ async def test_a_spawn_ends_in_time_though_a_keeper_is_blocked() -> None:
         assert workers(c) == ["/worker"], "the one that nobody can call is ended"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("position", "part"),
     [
@@ -109,6 +110,7 @@ async def test_the_node_that_should_start_it_is_named() -> None:
         assert (workers(c), STARTED) == (["/worker"], ["worker"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("position", [0, 1, 2])
 @simulated
 async def test_a_spawn_goes_on_when_a_blocked_keeper_is_lost(position: int) -> None:
