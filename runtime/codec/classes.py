@@ -64,6 +64,6 @@ def _is_own(cls: type) -> bool:
     package = cls.__module__.partition(".")[0]
     if package == "builtins":
         return issubclass(cls, Exception)
-    return cls.__module__ == "ringcast.errors" or any(
-        package == actor.cls.__module__.partition(".")[0] for actor in imported_types()
-    )
+    if package == "ringcast":  # its built-in actors do not make it a package of the application
+        return cls.__module__ == "ringcast.errors"
+    return any(imported_types(lambda actor: actor.__module__.partition(".")[0] == package))

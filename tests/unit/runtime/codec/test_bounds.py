@@ -9,6 +9,7 @@ import datetime
 import decimal
 import enum
 import gc
+import importlib
 import sys
 import tracemalloc
 from dataclasses import dataclass
@@ -316,7 +317,7 @@ def test_a_name_from_a_peer_imports_nothing(monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.delitem(sys.modules, part, raising=False)
     import concurrent.futures
 
-    for part in ("ProcessPoolExecutor", "ThreadPoolExecutor"):
+    for part in ("ProcessPoolExecutor", "ThreadPoolExecutor", "process"):
         monkeypatch.delitem(vars(concurrent.futures), part, raising=False)
     before = set(sys.modules)
     codec = make_codec()
@@ -346,6 +347,7 @@ def test_nested_and_inherited_classes_are_still_found() -> None:
 
 
 def test_a_client_builds_only_what_is_meant_for_actors() -> None:
+    importlib.import_module("ringcast.runtime.shared.locks")  # defines built-in actors
     client, member = make_codec(CLIENTS), make_codec()
     own = ext(Code.DATACLASS, [wire_name(Record), {"a": 2}])
     assert client.unpack(own) == Record(2)
