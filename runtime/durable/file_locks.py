@@ -79,6 +79,12 @@ class _SlotFile:
         """Return the slots, each with the node that holds it; None for a free one."""
         return [(number, self._at(number)) for number in range(1, os.fstat(self.handle).st_size // SIZE)]
 
+    def is_held(self) -> bool:
+        """Return whether a node holds any slot. This process's slots come first: they need no system call."""
+        return any(is_alive() for _, is_alive in self.mine.values()) or any(
+            user is not None for _, user in self.slots()
+        )
+
     def _at(self, number: int) -> StoreUser | None:
         if number in self.mine:
             user, is_alive = self.mine[number]
@@ -123,7 +129,7 @@ def _locked(file: Path) -> Iterator[_SlotFile]:
         table = _opened(path, file)
         try:
             yield table
-            if not any(user is not None for _, user in table.slots()):
+            if not table.is_held():
                 os.unlink(path)
         finally:
             table.unlock_all()
@@ -205,12 +211,13 @@ def take_slot(file: Path, user: StoreUser, is_alive: Callable[[], bool]) -> Slot
 
 def is_used(file: Path) -> bool:
     """Return whether a node on this machine uses the file."""
+    file = Path(os.path.realpath(file))
     if not _beside(file).exists():
         return False
     with _locked(file) as table:
-        return any(user is not None for _, user in table.slots())
+        return table.is_held()
 
 
 def _beside(file: Path) -> Path:
-    real = Path(os.path.realpath(file))
-    return real.with_name(f"{real.name}-use")
+    """Return the slot file of a store file, whose links must be resolved."""
+    return file.with_name(f"{file.name}-use")
