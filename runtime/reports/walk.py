@@ -16,6 +16,9 @@ T = TypeVar("T")
 
 SLICE = 0.0005
 """Seconds of work after which a walk yields to the event loop."""
+LATE = 0.5
+"""Seconds after which a walk is late. It then takes up to `LATE_SHARE` of each iteration of an overloaded loop."""
+LATE_SHARE = 0.1
 BATCH = 128
 LOOK_BACK = 4096
 """How far `batches` searches for its place after entries were removed."""
@@ -27,12 +30,14 @@ class Slices:
     def __init__(self) -> None:
         """Start the first slice."""
         self._end = monotonic() + SLICE
+        self._late_at = self._end + LATE
 
     async def pause(self) -> None:
         """Yield to the event loop if the slice is used up."""
-        if monotonic() >= self._end:
+        if (paused := monotonic()) >= self._end:
             await asyncio.sleep(0)
-            self._end = monotonic() + SLICE
+            now = monotonic()
+            self._end = now + max(SLICE, LATE_SHARE * (now - paused) if now > self._late_at else 0.0)
 
     async def over(self, items: dict[Any, T]) -> AsyncIterator[list[T]]:
         """Yield the values of a dict in batches, with pauses."""
