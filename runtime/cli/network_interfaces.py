@@ -12,6 +12,7 @@ import os
 import socket
 import struct
 from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv4Network
 
 import ifaddr
 
@@ -65,7 +66,7 @@ def addresses_in_use(listen: str | None, nodes: Sequence[str], *, has_secret: bo
             hosts.append(ListenOn.parse(listen).host)
     if has_secret and (not hosts or {"0.0.0.0", "::"} & set(hosts)):
         return ()
-    used = {_source_address(host) for host in hosts}
+    used = {_source_address(host) or _address_in_subnet_of(host) for host in hosts}
     return tuple(one.address for one in interfaces() if one.address in used) or ("127.0.0.1",)
 
 
@@ -74,6 +75,16 @@ def _source_address(host: str) -> str | None:
     with contextlib.suppress(OSError, TypeError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect((host, PORT))
         return str(probe.getsockname()[0])
+    return None
+
+
+def _address_in_subnet_of(host: str) -> str | None:
+    """Return the local address in a host's subnet. This finds an interface that is down, and so has no route."""
+    with contextlib.suppress(ValueError):
+        for adapter in ifaddr.get_adapters():
+            for ip in adapter.ips:
+                if ip.is_IPv4 and IPv4Address(host) in IPv4Network(f"{ip.ip}/{ip.network_prefix}", strict=False):
+                    return str(ip.ip)
     return None
 
 

@@ -44,7 +44,7 @@ class World:
     loss: float = 0.0
     now: float = 0.0
     view: View = field(init=False)
-    holders: dict[str, Leader] = field(init=False)
+    members: dict[str, Leader] = field(init=False)
     running: dict[str, dict[RowId, Row]] = field(init=False)
     answers: dict[int, Reply] = field(default_factory=dict[int, Reply])
     begun: list[tuple[str, RowId]] = field(default_factory=list[tuple[str, RowId]])

@@ -42,6 +42,16 @@ def test_a_claim_is_answered_when_all_copies_are_there_and_the_actor_is() -> Non
     assert world.where(A.id) == Located(reply.row.host)
 
 
+def test_reconciling_leaves_a_running_actor_alone() -> None:
+    world = World(FIVE)
+    reply = world.claim(A)
+    assert isinstance(reply, Claimed)
+    leader = world.members[world.leader(A.id)]
+    assert leader._reconcile(reply.row, True, 0.0) == []
+    world.settle()
+    assert len(world.begun) == 1
+
+
 def test_who_claims_a_name_that_lives_finds_it() -> None:
     world = World(FIVE)
     first, second = world.ask(A.id, "claim", A), world.ask(A.id, "claim", a_row("/a", claim="other"))

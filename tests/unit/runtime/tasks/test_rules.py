@@ -66,6 +66,21 @@ def test_chunk_sizes(job: Job, waiting: int, expected: int) -> None:
     assert backlog.count == waiting - expected
 
 
+def test_a_chunk_skips_tasks_that_were_cancelled_while_waiting() -> None:
+    class Cancelled(Discard):
+        def begin(self) -> bool:
+            return False
+
+    backlog, job = Backlog(), Job("f", TaskOptions())
+    backlog.capacities = {"a": Capacity(ONE, {})}
+    backlog.add(Span(job, Cancelled(), 0, [1, 2]), Demand(ONE), 0.0)
+    backlog.add(Span(job, Discard(), 0, [3]), Demand(ONE), 0.0)
+    chunk = backlog.take(0, "a", 0.0)
+    assert chunk is not None
+    assert [span.payloads for span in chunk.spans] == [[3]]
+    assert backlog.count == 0
+
+
 def slots_of(count: int, **offers: Resources) -> Slots:
     slots = Slots()
     slots.total = Resources(count, 0, 1)
