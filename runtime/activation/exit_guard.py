@@ -4,17 +4,24 @@ asyncio lets `SystemExit` escape from any task and from the loop itself, before 
 Only a task factory can intervene. `ExitGuard` makes the tasks of turns raise it inside a `BaseExceptionGroup`, which
 asyncio treats like other exceptions, ``except Exception`` does not catch, and `blame` counts as the actor's failure.
 Other tasks are created as they would be without it.
+
+The guard also logs a failed task that nothing awaits. asyncio reports one only when it is collected, which does not
+happen while the actor keeps it in an attribute.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import weakref
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType
 from typing import Any
 
 from ...actors.turn import Turn, current_turn, running_turn
+
+UNAWAITED = 1.0
+"""Seconds after which the exception of a task is logged, unless something has retrieved it."""
 
 
 class ExitGuard:
@@ -78,11 +85,12 @@ class _FactoryProxy:
 class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
     """A proxy for a task's coroutine. Unlike an ``async def`` wrapper, it keeps the task's repr and stack."""
 
-    __slots__ = ("_coro", "_durable")
+    __slots__ = ("_cell", "_coro", "_durable")
 
     def __init__(self, coro: Any, turn: Turn) -> None:
         self._coro = coro
         cell, _, envelope = turn
+        self._cell = cell
         self._durable = cell if cell.kind.is_durable and not envelope[0].options.read_only else None
 
     def send(self, value: Any = None, /) -> Any:
@@ -92,6 +100,9 @@ class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
             return self._coro.send(value)
         except SystemExit as error:
             raise _grouped(error) from None
+        except Exception as error:
+            self._ended_by(error)
+            raise
 
     __next__ = send  # pyright: ignore[reportAssignmentType]
 
@@ -102,8 +113,15 @@ class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
             return self._coro.throw(*thrown)
         except SystemExit as error:
             raise _grouped(error) from None
+        except Exception as error:
+            self._ended_by(error)
+            raise
         finally:
             del thrown  # its traceback refers to this frame
+
+    def _ended_by(self, error: Exception) -> None:
+        if not isinstance(error, StopIteration) and (task := asyncio.current_task()) is not None:
+            task.get_loop().call_later(UNAWAITED, _log_unawaited, self._cell, weakref.ref(task))
 
     def close(self) -> None:
         self._coro.close()
@@ -117,3 +135,11 @@ class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
 def _grouped(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
     return BaseExceptionGroup(f"a task of the actor raised SystemExit: {error}", [error])
+
+
+def _log_unawaited(cell: Any, failed: weakref.ref[asyncio.Task[Any]]) -> None:
+    task = failed()
+    if task is not None and getattr(task, "_log_traceback", False):  # asyncio's mark of an unretrieved exception
+        cell.host.log.error(
+            "a task of an actor failed, and nothing awaits it", actor=cell.name, exc_info=task.exception()
+        )

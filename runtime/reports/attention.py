@@ -92,6 +92,10 @@ def of_node(member: MemberRow, report: Report) -> Iterator[Attention]:
         last = letters[0]
         detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
         yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
+    for queue in report["usage"].get("queues", ()):
+        if failed := queue["counts"].get("failed"):
+            detail = "No tries are left. The queue's failed() lists the errors; then call retry or drop."
+            yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
 
 
 def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:

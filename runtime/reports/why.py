@@ -59,6 +59,8 @@ async def explain(cluster: Cluster, name: str) -> Why:
     missing = search.failed if last["state"] == "unknown" else {}
     silent = {node: str(error) for node, error in missing.items() if last["node"] in (None, node)}
     lines = [*_lines(path), *(["no answer", f"node {node}: {why}"] for node, why in silent.items())]
+    if found["state"] == "inactive":
+        lines.append(["if spawned", "name it by its path, as `ringcast tree` shows it"])
     return {**found, "chain": path[1:], "silent": silent, "headline": _headline(found), "lines": lines}
 
 

@@ -140,3 +140,17 @@ async def test_queues_locks_and_topics_are_summed_over_the_nodes() -> None:
     assert found["work_queues"] == [{"name": "jobs", "waiting": 2, "taken": 0, "failed": 0}]
     assert found["locks"] == [{"name": "door", "waiting": 1, "held": 1}]
     assert [(row["name"], row["published"]) for row in found["topics"]] == [("prices", 2)]
+
+
+@simulated
+async def test_an_item_without_tries_left_needs_attention() -> None:
+    async def use(node: Node) -> None:
+        jobs = node.queue("jobs", int, tries=1)
+        await jobs.put(0)
+        with pytest.raises(ZeroDivisionError):
+            async with jobs.take() as number:
+                divmod(1, number)
+
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.node(0).run(use)
+        assert rules(await overview(c.node(0))) == ["failed_items"]
