@@ -72,6 +72,11 @@ def dump_segments(
     return segments
 
 
+def dumps(value: object, ref_type: type, ref_to_wire: Callable[[Any], list[Any]], actor_type: type | None) -> bytes:
+    """Return the pickle of `value` in one piece, as `loads` takes it; see `dump_segments`."""
+    return b"".join(dump_segments(value, ref_type, ref_to_wire, actor_type))
+
+
 def _check_constructor(value: object) -> None:
     """Raise `CodecError` for an instance of a str, int or tuple subclass that pickle can save but not rebuild."""
     if isinstance(value, _BUILT_WITH_ARGUMENTS) and type(cast("object", value)) not in copyreg.dispatch_table:

@@ -70,9 +70,7 @@ def test_a_pickled_function_keeps_such_annotations_as_text() -> None:
     def total(prices: list[Cents]) -> Cents:
         return prices[0] + total(prices[1:]) if prices else 0
 
-    loaded: Any = pickles.loads(
-        b"".join(pickles.dump_segments(total, ActorRef, lambda ref: [], None)), lambda parts: None
-    )
+    loaded: Any = pickles.loads(pickles.dumps(total, ActorRef, lambda ref: [], None), lambda parts: None)
     assert loaded([1, 2]) == 3
     assert loaded.__annotations__ == {"prices": "list[Cents]", "return": "Cents"}
 
