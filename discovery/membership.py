@@ -282,7 +282,10 @@ class Membership:
             self._call(self._refresh)
 
     async def announce_leaving(self) -> None:
-        """Mark this node as leaving. Wait until a view shows it as leaving or alone, at most for the drain time."""
+        """Mark this node as leaving. Wait until a view shows it as leaving or alone, at most for the drain time.
+
+        When all members leave, the views keep one as a voter. Its actors serve the others' last turns during this wait.
+        """
 
         def leave(member: Member) -> Member:
             self._is_leaving = True
@@ -295,9 +298,10 @@ class Membership:
             async with asyncio.timeout(self._profile.drain):
                 await asyncio.shield(asyncio.wrap_future(self._leaving_seen))
         except TimeoutError:
-            self._log.warning(
-                "no view has confirmed that this node is leaving; leaving anyway", after=self._profile.drain
-            )
+            if any(not member.leaving and member.id != self._record.id for member in self.view.members):
+                self._log.warning(
+                    "no view has confirmed that this node is leaving; leaving anyway", after=self._profile.drain
+                )
 
     async def release(self) -> None:
         """Give up the lease and wait until the cluster has removed this node. All actors must have stopped.

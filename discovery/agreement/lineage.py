@@ -350,6 +350,7 @@ class LineageState:
         self._apply_at = now
         self._left &= {member.id for member in view.members}
         if self.is_member:
+            self.has_departed = self.is_released and len(view.members) == 1  # no other member could remove this node
             return self._start_as_member(now)
         ended = self._end_lease(now)
         held = view.member(self.me.id)

@@ -193,7 +193,7 @@ class NextViewPlanner:
         kept = [member for member in members.values() if member.identity not in out]
         kept.sort(key=lambda member: member.seniority)
         if not kept or all(member.leaving for member in kept):
-            return self._least_change(kept)
+            return self._with_last_voter(kept)
         return tuple(kept)
 
     def next_deadline(self, now: float) -> float:
@@ -218,11 +218,18 @@ class NextViewPlanner:
         elif applicant.incarnation > held.incarnation and (is_same_process(applicant, held) or held.identity in out):
             members[applicant.id] = applicant
 
-    def _least_change(self, kept: list[Member]) -> tuple[Member, ...]:
-        """Avoid a view without voters: keep the most senior remaining voter from leaving, or change nothing."""
-        view = self._log.last
-        stay = {voter.identity for voter in voters_of(view)} & {member.identity for member in kept}
-        if not stay:
-            return view.members
-        _, senior = min((incarnation, node_id) for node_id, incarnation in stay)
-        return tuple(replace(member, leaving=False) if member.id == senior else member for member in kept)
+    def _with_last_voter(self, kept: list[Member]) -> tuple[Member, ...]:
+        """Avoid a view without voters when all members in `kept` are leaving.
+
+        The most senior remaining voter stays. Once the voters have released their leases, a member that is still
+        draining takes over, because it needs a lease to finish. If there is none, one voter stays alone and departs.
+        """
+        voters = voters_of(self.view)
+        runs = {voter.identity for voter in voters}
+        candidates = [member for member in kept if member.identity in runs]
+        if not candidates:
+            released = [voter for voter in voters if voter.identity in self.released]
+            if not released:
+                return self.view.members
+            candidates = kept = kept or released[:1]
+        return tuple(replace(member, leaving=False) if member is candidates[0] else member for member in kept)

@@ -441,6 +441,13 @@ def test_it_does_not_wait_for_ever_to_be_let_go() -> None:
     assert Depart() in bench.run(2.0)
 
 
+def test_a_released_member_departs_when_a_view_has_no_other_member() -> None:
+    bench = member(B, C)
+    bench.local(bench.core.release(bench.now))
+    assert Depart() not in bench.hear(B, Decided(X, (view(6, ME, B),)))
+    assert Depart() in bench.hear(B, Decided(X, (view(7, ME),)))
+
+
 def test_the_last_one_and_those_who_belong_nowhere_just_go() -> None:
     assert Depart() in alone().core.release(NOW)
     assert Depart() in Bench().core.release(NOW)

@@ -128,6 +128,16 @@ def test_somebody_must_stay_to_vote() -> None:
     assert made.desired({A.identity}, NOW) == (A, replace(B, leaving=True))
 
 
+def test_a_draining_member_takes_over_from_the_last_voter_once_that_has_released() -> None:
+    made = planner(A, replace(B, leaving=True), replace(C, leaving=True))
+    made.released.add(A.identity)
+    assert made.desired((), NOW) == (B, replace(C, leaving=True))
+    made.released.add(B.identity)
+    assert made.desired((), NOW) == (C,)
+    made.released.add(C.identity)
+    assert made.desired((), NOW) == (A,)
+
+
 def test_it_knows_where_everyone_is_heard() -> None:
     made = planner()
     moved = replace(B, address="b:2", incarnation=7)
