@@ -175,6 +175,11 @@ class Registry:
         self._execute(self._leader.clear())
 
     @property
+    def has_view(self) -> bool:
+        """Whether the current incarnation of this node has installed a view."""
+        return self._leader.replicas.view is not None
+
+    @property
     def is_clear(self) -> bool:
         """Whether this node has no replica left to hand over."""
         return self._leader.replicas.view is None or self._is_limited or self._leader.replicas.is_clear

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, RingcastError, Unreachable
@@ -34,11 +34,16 @@ from ..registry.rows import Row, RowId
 from ..routing.node_calls import NodeCalls
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
+T = TypeVar("T")
+
 RETRY_DELAY = 0.02
 """Seconds between retries while the registry catches up with an actor that has just ended or moved."""
 
 LEAVE_DELAY = 1.0
 """Seconds for which a leaving node may remain a member after closing its connections."""
+
+LOOKUP_GRACE = 0.5
+"""Seconds that the last member to leave waits for a location. An actor without a host cannot get one any more."""
 
 REPORT_TIMEOUT = 5.0
 """Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
@@ -67,8 +72,8 @@ class Spawner:
         self._ended: dict[RowId, str] = {}
         """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
-        self._claims: dict[asyncio.Timeout, None] = {}
-        """The timeouts of the spawns that are waiting for the registry, so `refuse_spawns` can expire them."""
+        self._host_waits: dict[asyncio.Timeout, float] = {}
+        """The timeout and grace of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
         system.verbs["renew"] = self._on_renew
         system.verbs["has"] = self._on_has
         system.verbs["load"] = self._on_load
@@ -192,7 +197,7 @@ class Spawner:
     async def _renew(self, ref: ActorRef, spec: ChildSpec) -> bool:
         """Give a kept child new constructor arguments. Return False if it has ended or cannot be reached."""
         try:
-            where = await self.locate(ref)
+            where = await self.locate_relative(ref)
             args, kwargs = list(spec.props.args), spec.props.kwargs
             if where == self._host.node_id:
                 args, kwargs = cast("tuple[list[Any], dict[str, Any]]", self._host.codec.copy((args, kwargs)))
@@ -251,7 +256,7 @@ class Spawner:
             self._local_arguments[row.claim] = args, kwargs
         try:
             while True:
-                found, is_new = await self._claim(row, is_held=is_held)
+                found, is_new = await self._wait_for_host(ref, self._registry.claim(row, is_held=is_held))
                 where = found.host
                 if where is None or is_new or await self._is_there(where[0], kind, ref._key):
                     return None if where is None else where[0], is_new
@@ -259,23 +264,23 @@ class Spawner:
         finally:
             self._local_arguments.pop(row.claim, None)
 
-    async def _claim(self, row: Row, *, is_held: bool) -> tuple[Row, bool]:
-        """Call `Registry.claim` in a way that `refuse_spawns` can interrupt.
+    async def _wait_for_host(self, ref: ActorRef, request: Awaitable[T], grace: float = 0.0) -> T:
+        """Await a registry request that needs the actor to have a host, in a way that `refuse_spawns` can interrupt.
 
         Raises:
-            NodeStopped: As soon as this node is leaving and no other member remains.
+            NodeStopped: After `grace` seconds, once this node is leaving and no other member remains.
         """
         limit = asyncio.timeout(None)
         try:
             async with limit:
-                self._claims[limit] = None
+                self._host_waits[limit] = grace
                 if self._is_last():
-                    limit.reschedule(self._host.loop.time())
-                return await self._registry.claim(row, is_held=is_held)
+                    limit.reschedule(self._host.loop.time() + grace)
+                return await request
         except TimeoutError:
             if not limit.expired():
                 raise
-            what, node = display(row.type_name, (SPAWNED, row.path)), self._host.node_id
+            what, node = display(ref._type_name, ref._key), self._host.node_id
             raise NodeStopped(
                 f"{what} was not started: node {node} leaves, and there is no other that could run it",
                 certainty=NOT_SENT,
@@ -283,18 +288,18 @@ class Spawner:
                 node=node,
             ) from None
         finally:
-            self._claims.pop(limit, None)
+            self._host_waits.pop(limit, None)
 
     def _is_last(self) -> bool:
         """Return whether this node is leaving and no member can take over its actors."""
         return self._host.is_leaving and not self.has_successors()
 
     def refuse_spawns(self) -> None:
-        """Fail the pending spawns if this node is leaving and no other member remains."""
-        if self._claims and self._is_last():
-            for limit in self._claims:
-                if not limit.expired():
-                    limit.reschedule(self._host.loop.time())
+        """Fail the pending spawns and supervisors' lookups if this node is leaving and no other member remains."""
+        if self._host_waits and self._is_last():
+            for limit, grace in self._host_waits.items():
+                if limit.when() is None:
+                    limit.reschedule(self._host.loop.time() + grace)
 
     async def _is_there(self, where: str, kind: Kind, key: Any) -> bool:
         try:
@@ -367,6 +372,10 @@ class Spawner:
             Unreachable: If the actor has ended or no member hosts it.
         """
         return await self._registry.locate(ref, afresh=afresh)
+
+    async def locate_relative(self, ref: ActorRef, *, afresh: bool = False) -> str:
+        """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""
+        return await self._wait_for_host(ref, self.locate(ref, afresh=afresh), LOOKUP_GRACE)
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
         """Return whether a spawned actor's last known location is a current member."""
@@ -470,14 +479,18 @@ class Spawner:
             await asyncio.wait([task], timeout=REPORT_TIMEOUT)
 
     async def handed_over(self, seconds: float) -> None:
-        """Wait up to `seconds` until other members have taken over this leaving node's actors and rows."""
+        """Wait up to `seconds` until other members have taken over this leaving node's actors and rows.
+
+        The wait ends early if the last successor leaves too, or if this node is fenced and so has nothing to hand over.
+        """
         end = monotonic() + seconds
-        if not self.has_successors():
-            return
-        if self._reports:
-            await asyncio.wait(list(self._reports.values()), timeout=seconds)
-        while not (self._registry.is_clear and self._lifecycle.locator.is_clear) and monotonic() < end:
-            await self._host.wait_for_view(RETRY_DELAY)
+        while self.has_successors() and self._registry.has_view and (left := end - monotonic()) > 0:
+            if self._reports:
+                await asyncio.wait(list(self._reports.values()), timeout=min(left, RETRY_DELAY))
+            elif self._registry.is_clear and self._lifecycle.locator.is_clear:
+                return
+            else:
+                await self._host.wait_for_view(RETRY_DELAY)
 
     def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""

@@ -298,7 +298,7 @@ class SupervisorSide:
         while True:
             is_again, last = bool(where), where
             try:
-                where = await self._lifecycle.spawner.locate(ref, afresh=is_again)
+                where = await self._lifecycle.spawner.locate_relative(ref, afresh=is_again)
             except CallError:
                 return None
             if is_obsolete():
