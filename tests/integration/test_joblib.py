@@ -23,8 +23,6 @@ import ringcast.joblib
 from ringcast import CodecError, ConfigError, Executor, Node, NodeConfig, Seeds
 from tests.unit.runtime.places import new_cluster
 
-pytestmark = pytest.mark.slow
-
 ONE_SLOT = NodeConfig(task_slots=1)
 
 
@@ -64,6 +62,7 @@ def test_the_input_is_never_read_on_the_nodes_loop() -> None:
     assert Parallel()(delayed(bool)(asyncio._get_running_loop() is not None) for _ in range(50)) == [False] * 50
 
 
+@pytest.mark.slow
 def test_large_arrays_are_stored_once_a_call_and_small_ones_are_writable(
     pool: Executor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -80,12 +79,14 @@ def test_large_arrays_are_stored_once_a_call_and_small_ones_are_writable(
     assert all(result.flags.writeable for result in on_both_nodes(tmp_path, numpy.negative, large))
 
 
+@pytest.mark.slow
 def test_a_memory_map_that_is_open_for_writing_cannot_lose_writes_silently(tmp_path: Path) -> None:
     output = numpy.memmap(tmp_path / "output", mode="w+", shape=4)
     with pytest.raises(ValueError, match="read-only"):
         Parallel()([delayed(output.fill)(1)])
 
 
+@pytest.mark.slow
 def test_a_failure_cancels_its_own_call_only(tmp_path: Path) -> None:
     other = Parallel(return_as="generator", timeout=60)(delayed(time.sleep)(0.02) for _ in range(30))
     with pytest.raises(ZeroDivisionError):
@@ -98,6 +99,7 @@ def test_a_failure_cancels_its_own_call_only(tmp_path: Path) -> None:
     assert on_both_nodes(tmp_path, int) == [0, 0]
 
 
+@pytest.mark.slow
 def test_calls_inside_a_task_are_sequential(pool: Executor) -> None:
     def is_sequential(**options: Any) -> object:
         importlib.import_module("ringcast.joblib")
@@ -108,6 +110,7 @@ def test_calls_inside_a_task_are_sequential(pool: Executor) -> None:
     assert pool.submit(is_sequential, n_jobs=2, backend="ringcast").result()
 
 
+@pytest.mark.slow
 def test_n_jobs_limits_the_tasks_and_a_shutdown_fails_the_call(pool: Executor) -> None:
     with pool.node.executor() as inner:
         results = Parallel(n_jobs=2, return_as="generator")(delayed(time.sleep)(0.05) for _ in range(10_000))
@@ -132,6 +135,7 @@ async def test_misuse_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
         Parallel()([])
 
 
+@pytest.mark.slow
 def test_scikit_learn_gives_its_usual_answers(pool: Executor) -> None:
     from benchmarks.compute._models import MODELS
 
@@ -143,10 +147,12 @@ def test_scikit_learn_gives_its_usual_answers(pool: Executor) -> None:
         assert name != "GridSearchCV" or pool.node.stats()["tasks_run"] > before
 
 
+@pytest.mark.slow
 def test_text_has_the_same_hash_on_all_nodes(tmp_path: Path) -> None:
     assert len(set(on_both_nodes(tmp_path, hash, "a key by which Dask groups"))) == 1
 
 
+@pytest.mark.slow
 def test_dask_collections_give_what_the_synchronous_scheduler_gives(pool: Executor) -> None:
     dask, bag, dataframe = map(importlib.import_module, ("dask", "dask.bag", "dask.dataframe"))
     words = bag.range(200, npartitions=4).groupby(lambda n: f"key {n % 9}", shuffle="tasks").map(lambda it: sum(it[1]))

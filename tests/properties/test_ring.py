@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from ringcast.discovery.partitions.ring import Key, Ring, key_hash, partition_of
 from ringcast.discovery.partitions.table import PARTITIONS
 
+pytestmark = pytest.mark.slow
+
 CLUSTERS = 300
 
 nodes = st.sets(st.text(max_size=12), min_size=1, max_size=8)
@@ -27,13 +29,11 @@ def clusters(size: int) -> list[list[str]]:
     return [[f"{rng.getrandbits(64):016x}" for _ in range(size)] for _ in range(CLUSTERS)]
 
 
-@pytest.mark.slow
 def test_largest_of_ten_shares_is_at_most_1_35_times_the_mean() -> None:
     for ids in clusters(10):
         assert max(Counter(Ring(ids).owners).values()) <= 1.35 * PARTITIONS / 10
 
 
-@pytest.mark.slow
 def test_join_moves_at_most_1_3_times_an_even_share() -> None:
     for ids in clusters(11):
         before, after = Ring(ids[:-1]).owners, Ring(ids).owners

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import subprocess
 import sys
 
@@ -49,3 +50,17 @@ def test_what_takes_long_is_loaded_when_it_is_needed(module: str, loaded: set[st
 
 def test_what_is_public_is_there(loaded: set[str]) -> None:
     assert {"ringcast", "ringcast.runtime.node.node", "ringcast.runtime.clients.client"} <= loaded
+
+
+def test_dask_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "dask", None)
+    monkeypatch.delitem(sys.modules, "ringcast.dask", raising=False)
+    with pytest.raises(ImportError, match="pip install distributed"):
+        importlib.import_module("ringcast.dask")
+
+
+def test_the_doctor_hides_passwords_under_its_released_name() -> None:
+    doctor = importlib.import_module("ringcast.runtime.doctor")
+    [finding] = doctor.about_environment({"RINGCAST_STORE": "postgresql://shop:hush@db/shop"})
+    assert "db/shop" in finding.found
+    assert "hush" not in finding.found

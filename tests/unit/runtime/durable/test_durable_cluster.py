@@ -9,6 +9,8 @@ import pytest
 from ringcast import CallError, StoreError, testing, using
 from tests.unit.runtime.ledgers import Book, Clock
 
+pytestmark = pytest.mark.slow
+
 
 async def story() -> list[int]:
     """Add numbers, retrying with idempotency keys while nodes are killed; return the numbers added."""

@@ -385,6 +385,7 @@ STRANGE: list[Any] = [
 
 
 @pytest.mark.parametrize("frame", STRANGE)
+@pytest.mark.slow
 async def test_frames_that_no_client_sends_end_the_connection_and_nothing_else(frame: Any, out: Outside) -> None:
     await out.gateway.ref(Cart, "ann").add("tea")
     raw = await Raw.dial(out)

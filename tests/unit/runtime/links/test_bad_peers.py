@@ -18,6 +18,8 @@ from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial, dial_as, rest_of, trust_like
 from tests.unit.runtime.places import REMOTE, Place, a_place, gates, new_cluster, raised
 
+pytestmark = pytest.mark.slow
+
 _msgpack: Any = msgpack  # it has no types
 
 

@@ -28,6 +28,8 @@ from ringcast.security.trust import Trust
 from tests.unit.runtime.dials import Streams, dial_as, rest_of
 from tests.unit.runtime.places import eventually, new_cluster
 
+pytestmark = pytest.mark.slow
+
 _msgpack = cast("Any", msgpack)
 SECRET = Secret((new_key(1_700_000_000),))
 SHOP = f"{__name__}:Shop"

@@ -19,6 +19,8 @@ from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import Place, eventually, raised
 from tests.unit.runtime.transport.test_limits_connection import ECHO, Echo, packed, rogue
 
+pytestmark = pytest.mark.slow
+
 _ExtType: Any = msgpack.ExtType
 
 

@@ -209,6 +209,7 @@ async def test_rows_are_written_at_the_same_time(store: Store) -> None:
     assert [one.payload for one in again] == [id.encode() for id in ids]
 
 
+@pytest.mark.slow
 async def test_stale_writes_never_commit(store: Store) -> None:
     """A storm of 10,000 writes of activations that were fenced, between claims and writes of those that were not."""
     storm = await stale_writes(store, STALE)

@@ -11,6 +11,8 @@ from ringcast import PERMANENT, TEMPORARY, Actor, props
 from ringcast.actors.placement import Near
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
+pytestmark = pytest.mark.slow
+
 NOTICES: list[tuple[Any, str]] = []
 """What all watchers of all nodes were told."""
 
@@ -141,7 +143,6 @@ async def test_a_keyed_watcher_that_a_new_node_takes() -> None:
         assert sorted(key for key, _ in NOTICES) == list(range(40))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "leave"])
 @simulated
 async def test_both_move_one_after_the_other(how: str) -> None:
@@ -187,7 +188,6 @@ async def test_a_watcher_that_has_ended_is_told_nothing_and_one_that_sleeps_is_w
         await one_notice(c, "stopped")
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_node_that_was_cut_off_hears_of_what_ended_meanwhile() -> None:
     async with cluster(5) as c:

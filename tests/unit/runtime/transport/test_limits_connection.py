@@ -28,6 +28,8 @@ from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial_as, rest_of, trust_like
 from tests.unit.runtime.places import LOCAL, Place, a_place, eventually, gates
 
+pytestmark = pytest.mark.slow
+
 _msgpack: Any = msgpack  # it has no types
 PEER = "stranger"
 _dials = itertools.count(1)
