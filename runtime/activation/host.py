@@ -625,7 +625,8 @@ class Host:
             nonlocal is_awaited
             if cell.is_going or self.lifecycle.stops_with_its_parent(cell):
                 return False
-            if has_users and cell.kind.group == BUILT_IN:  # the last turns may need their locks and topics
+            # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
+            if has_users and cell.kind.group == BUILT_IN and cell.spawn_state is None:
                 return False
             if cell.queue and not self.lifecycle.has_successors():
                 if cell.pause is None:

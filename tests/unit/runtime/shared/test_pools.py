@@ -145,3 +145,17 @@ async def test_only_calls_under_way_on_a_killed_node_fail(victim: int) -> None:
         assert all(isinstance(error, CallError) and error.certainty is MAYBE_EXECUTED for error in errors)
         assert now() - killed < 1.0
         assert await names(pool, 4, 0.1) == set("0123")
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@simulated
+async def test_a_pool_does_not_hold_up_a_leaving_node(nodes: int) -> None:
+    async def use(node: Node) -> None:
+        await names(await node.pool(props(Worker), size=6), 6, 0.01)
+
+    async with cluster(nodes) as c:
+        await c.node(0).run(use)
+        for number in range(nodes):
+            began = now()
+            await c.leave(number)
+            assert now() - began < 5
