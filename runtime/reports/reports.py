@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from ringcast.errors import NodeStopped, Unreachable
 
 from ...actors.actor import imported_types
+from ...actors.placement import Labels
 from ..routing.node_calls import SYSTEM
 
 if TYPE_CHECKING:
@@ -186,7 +187,8 @@ class Reports:
         kinds = self.host.kinds
         names = {name for member in kinds.members.values() for name in member.hosts} | kinds.by_name.keys()
         if not any(is_named(name, wanted) for name in names):  # it may be imported, but need labels that nobody has
-            names |= {actor.name for actor in imported_types() if is_named(actor.name, wanted)}
+            placed = (actor for actor in imported_types() if isinstance(actor.options.placement, Labels))
+            names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
         return kinds.named(full_name(wanted, names - {SYSTEM}))
 
     # ---- when actors started ---------------------------------------------------------------------
