@@ -4,14 +4,11 @@ import random
 from collections import Counter
 from uuid import UUID
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringcast.discovery.partitions.ring import Key, Ring, key_hash, partition_of
 from ringcast.discovery.partitions.table import PARTITIONS
-
-pytestmark = pytest.mark.slow
 
 CLUSTERS = 300
 
