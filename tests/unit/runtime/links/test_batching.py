@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from time import monotonic
 from typing import Any
+
+import pytest
 
 from ringcast import Actor, Unreachable, submit, tell
 from ringcast.runtime.links.link import Link
@@ -112,9 +115,11 @@ async def test_answers_leave_when_all_is_taken_in(there: Place) -> None:
     assert seen == [2], "both answers in one write, in the same step of the loop"
 
 
-async def test_answers_of_messages_that_wait_leave_together(there: Place) -> None:
+async def test_answers_of_messages_that_wait_leave_together(there: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     echo, link = there.node.ref(Echo, "e"), link_from(there)
     await echo.say("defined")
+    now = monotonic()
+    monkeypatch.setattr("ringcast.runtime.activation.cell.monotonic", lambda: now)  # no time slice ends meanwhile
     waiting = submit(echo.wait, "gate")
     await gates.entered("gate")
     number = message_number(link, "say")
