@@ -38,6 +38,7 @@ COMMANDS = (
     "tracing",
     "gateway",
     "compute",
+    "speed",
 )
 """Modules whose `main` takes the rest of the command line."""
 

@@ -17,8 +17,7 @@ from typing import Any
 import numpy
 
 import ringcast.dask
-
-from . import Comparison
+from benchmarks.comparison import Comparison
 
 distributed, dataframe, pandas = map(importlib.import_module, ("distributed", "dask.dataframe", "pandas"))
 PARTS = 8

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from typing import Any
 
 import ringcast
+from benchmarks.comparison import Comparison
 from ringcast import DurableActor, Node, Queue
 
 from ..servers import postgresql_server, redis_server
-from . import Comparison
 from ._consumers import AT_ONCE, Echo, consumers
 
 TEXT = "x" * 200

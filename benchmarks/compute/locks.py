@@ -9,12 +9,12 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+from benchmarks.comparison import Comparison, medians
 from ringcast import Local, props
 from ringcast.runtime.shared.locks import LockOwner
 from ringcast.runtime.shared.owner import SHARDS, shard_of
 
 from ..servers import redis_server
-from . import Comparison, medians
 from ._members import Members, Probe, redis_at, three_members
 
 

@@ -16,8 +16,7 @@ from typing import Any
 import psutil
 
 import ringcast
-
-from . import Comparison, medians
+from benchmarks.comparison import Comparison, medians
 
 PEER = "ProcessPoolExecutor"
 

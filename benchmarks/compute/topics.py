@@ -8,10 +8,10 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+from benchmarks.comparison import Comparison, medians
 from ringcast import tell
 
 from ..servers import redis_server
-from . import Comparison, medians
 from ._members import Members, msgpack, redis_at, three_members
 
 PIPELINE = 100
