@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from ringcast import Actor, CallError, Node, Seeds, StoreError
-from ringcast.runtime.shared.ledger_owner import LogOwner, QueueOwner
+from ringcast.runtime.shared.queues.ledger_owner import LogOwner, QueueOwner
 
 AT_ONCE = 8
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from benchmarks.comparison import Comparison, medians
 from ringcast import Local, props
-from ringcast.runtime.shared.locks import LockOwner
+from ringcast.runtime.shared.locks.locks import LockOwner
 from ringcast.runtime.shared.owner import SHARDS, shard_of
 
 from ..servers import redis_server

@@ -10,41 +10,41 @@ import importlib
 from typing import Any
 
 ACTORS: dict[str, str] = {
-    "ringcast:Cache": "cache_parts:CachePart",
-    "ringcast:Dict": "dict_parts:DictPart",
-    "ringcast:Fences": "locks:Fences",
-    "ringcast:Limiters": "limiters:LimiterOwner",
-    "ringcast:Locks": "locks:LockOwner",
-    "ringcast:Log": "ledger_owner:LogOwner",
-    "ringcast:MemoryQueue": "ledger_owner:MemoryQueueOwner",
-    "ringcast:Pool": "pools:PoolSupervisor",
-    "ringcast:Queue": "ledger_owner:QueueOwner",
-    "ringcast:Topic": "topic_endpoint:TopicEndpoint",
-    "ringcast:Topics": "topics:TopicOwner",
+    "ringcast:Cache": "dicts.cache_parts:CachePart",
+    "ringcast:Dict": "dicts.parts:DictPart",
+    "ringcast:Fences": "locks.locks:Fences",
+    "ringcast:Limiters": "locks.limiters:LimiterOwner",
+    "ringcast:Locks": "locks.locks:LockOwner",
+    "ringcast:Log": "queues.ledger_owner:LogOwner",
+    "ringcast:MemoryQueue": "queues.ledger_owner:MemoryQueueOwner",
+    "ringcast:Pool": "pools.supervisor:PoolSupervisor",
+    "ringcast:Queue": "queues.ledger_owner:QueueOwner",
+    "ringcast:Topic": "topics.endpoint:TopicEndpoint",
+    "ringcast:Topics": "topics.topics:TopicOwner",
 }
 """Built-in actor classes by their ``name=``, which starts with ``ringcast:``. Stored rows depend on it."""
 
 SERVICES: dict[str, str] = {
-    "caches": "cache_parts:Caches",
-    "limiters": "limiters:Limiters",
-    "locks": "locks:Locks",
-    "pools": "pool_caller:Pools",
-    "queues": "ledger_session:Sessions",
-    "topics": "topics:Topics",
+    "caches": "dicts.cache_parts:Caches",
+    "limiters": "locks.limiters:Limiters",
+    "locks": "locks.locks:Locks",
+    "pools": "pools.caller:Pools",
+    "queues": "queues.ledger_session:Sessions",
+    "topics": "topics.topics:Topics",
 }
 """Subclasses of `Service` by their `name`."""
 
 HANDLES: dict[str, str] = {
-    "cache": "dicts:CacheHandle",
-    "dict": "dicts:DictHandle",
-    "kept_topic": "kept_topics:KeptTopic",
-    "limiter": "limiters:Limiter",
-    "pool": "pools:start_pool",
-    "pool_ref": "pool_caller:pool_ref",
-    "queue": "queues:QueueHandle",
-    "semaphore": "locks:Semaphore",
-    "subscriptions": "subscriptions:Subscriptions",
-    "topic": "topics:open_topic",
+    "cache": "dicts.handles:CacheHandle",
+    "dict": "dicts.handles:DictHandle",
+    "kept_topic": "queues.kept_topics:KeptTopic",
+    "limiter": "locks.limiters:Limiter",
+    "pool": "pools.supervisor:start_pool",
+    "pool_ref": "pools.caller:pool_ref",
+    "queue": "queues.handles:QueueHandle",
+    "semaphore": "locks.locks:Semaphore",
+    "subscriptions": "topics.subscriptions:Subscriptions",
+    "topic": "topics.topics:open_topic",
 }
 """What `SharedAccess._open` creates. Each is called with the node's `Shared` and the caller's arguments.
 

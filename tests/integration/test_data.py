@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from benchmarks.compute._consumers import AT_ONCE, consumers
-from ringcast.runtime.shared.dict_functions import pack_functions
+from ringcast.runtime.shared.dicts.functions import pack_functions
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ringcast.runtime.shared.limiter_rules import Allowance, LimiterRules, LimiterSeat
-from ringcast.runtime.shared.lock_rules import LockRules, LockSeat, Ticket
+from ringcast.runtime.shared.locks.limiter_rules import Allowance, LimiterRules, LimiterSeat
+from ringcast.runtime.shared.locks.lock_rules import LockRules, LockSeat, Ticket
 from ringcast.runtime.shared.roll_call import Rules, Seat
 
 R = TypeVar("R", bound=Rules)

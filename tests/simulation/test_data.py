@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.shared.ledger import Ledger
+from ringcast.runtime.shared.queues.ledger import Ledger
 from ringcast.runtime.simulation import simulate
 
 from .data_stories import data

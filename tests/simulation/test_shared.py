@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from ringcast.runtime.shared import lock_rules
-from ringcast.runtime.shared.limiter_rules import LimiterSeat
-from ringcast.runtime.shared.locks import Hold
+from ringcast.runtime.shared.locks import lock_rules
+from ringcast.runtime.shared.locks.limiter_rules import LimiterSeat
+from ringcast.runtime.shared.locks.locks import Hold
 from ringcast.runtime.simulation import Simulation
 
 from .roll_call_stories import tell_limiters, tell_locks

@@ -347,7 +347,7 @@ def test_nested_and_inherited_classes_are_still_found() -> None:
 
 
 def test_a_client_builds_only_what_is_meant_for_actors() -> None:
-    importlib.import_module("ringcast.runtime.shared.locks")  # defines built-in actors
+    importlib.import_module("ringcast.runtime.shared.locks.locks")  # defines built-in actors
     client, member = make_codec(CLIENTS), make_codec()
     own = ext(Code.DATACLASS, [wire_name(Record), {"a": 2}])
     assert client.unpack(own) == Record(2)

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from ringcast import ActorName, Client, Identity, Node, NodeConfig, NotAllowed, Seeds
-from ringcast.runtime.shared import topic_endpoint
-from ringcast.runtime.shared.locks import Fences
+from ringcast.runtime.shared.locks.locks import Fences
 from ringcast.runtime.shared.owner import shard_of
 from ringcast.runtime.shared.shared import Shared
-from ringcast.runtime.shared.topic_hub import Hub
-from ringcast.runtime.shared.topics import LiveTopic, Topics
+from ringcast.runtime.shared.topics import endpoint as topic_endpoint
+from ringcast.runtime.shared.topics.hub import Hub
+from ringcast.runtime.shared.topics.topics import LiveTopic, Topics
 from ringcast.runtime.stores import MemoryStore
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-from ringcast.runtime.shared.limiter_rules import LimiterRules
-from ringcast.runtime.shared.lock_rules import LockSeat
-from ringcast.runtime.shared.topic_rules import TopicRules, TopicSeat
+from ringcast.runtime.shared.locks.limiter_rules import LimiterRules
+from ringcast.runtime.shared.locks.lock_rules import LockSeat
+from ringcast.runtime.shared.topics.rules import TopicRules, TopicSeat
 
 
 def test_a_second_release_sends_nothing() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ringcast.runtime.shared.items import MemoryItems
-from ringcast.runtime.shared.ledger import Request
-from ringcast.runtime.shared.queue_ledger import ID_KEEP, QueueLedger
+from ringcast.runtime.shared.queues.ledger import Request
+from ringcast.runtime.shared.queues.queue_ledger import ID_KEEP, QueueLedger
 
 
 async def ask(items: MemoryItems, number: int, now: float = 1000.0, **fields: Any) -> list[bytes] | None:

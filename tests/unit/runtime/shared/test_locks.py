@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, ConfigError, LockLost, Node, NodeStopped, NotAllowed
-from ringcast.runtime.shared.limiters import LimiterOwner
-from ringcast.runtime.shared.locks import LockOwner
+from ringcast.runtime.shared.locks.limiters import LimiterOwner
+from ringcast.runtime.shared.locks.locks import LockOwner
 from ringcast.runtime.shared.owner import shard_of
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, simulated
 

@@ -11,8 +11,9 @@ from typing import Annotated, Any, Literal, NewType, TypedDict
 import pytest
 
 from ringcast import Actor, CodecError, DurableActor, Inbox, MailboxFull, Node, NodeConfig, Unreachable, props
-from ringcast.runtime.shared import topic_publisher, topics
 from ringcast.runtime.shared.owner import shard_of
+from ringcast.runtime.shared.topics import publisher as topic_publisher
+from ringcast.runtime.shared.topics import topics
 from ringcast.testing import ClusterNode, cluster, simulated
 
 

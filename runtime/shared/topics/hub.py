@@ -7,8 +7,8 @@ from typing import Any
 
 from ringcast.clock import monotonic
 
-from ..flow.inbox import BufferedInbox, let_readers_run, room_in
-from ..flow.wakeup import Signal
+from ...flow.inbox import BufferedInbox, let_readers_run, room_in
+from ...flow.wakeup import Signal
 
 STREAMS_MAX = 1024
 """The streams whose positions are remembered. The one that has been silent longest is forgotten first."""

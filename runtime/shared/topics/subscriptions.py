@@ -18,23 +18,23 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast, get_type_hints
 
 from ringcast.errors import NOT_SENT, ActorStopped
 
-from ...actors.context import Timer
-from ...actors.messages import TIMEOUT_MAX
-from ...actors.method_names import own_message
-from ...actors.naming import find_class, travels_by_value, wire_name
-from ...actors.topics import Inbox, Topic, WhenFull
-from ...actors.verbs import using
-from ..activation.context import open_transaction
-from ..activation.ownership import check_not_fenced
-from ..durable.durable_cell import DurableCell
-from ..durable.reminder_table import Reminder
-from ..durable.reminders import SUBSCRIPTION
-from ..supervision.spawn_state import spawn_state_of
-from .shared import Shared
+from ....actors.context import Timer
+from ....actors.messages import TIMEOUT_MAX
+from ....actors.method_names import own_message
+from ....actors.naming import find_class, travels_by_value, wire_name
+from ....actors.topics import Inbox, Topic, WhenFull
+from ....actors.verbs import using
+from ...activation.context import open_transaction
+from ...activation.ownership import check_not_fenced
+from ...durable.durable_cell import DurableCell
+from ...durable.reminder_table import Reminder
+from ...durable.reminders import SUBSCRIPTION
+from ...supervision.spawn_state import spawn_state_of
+from ..shared import Shared
 
 if TYPE_CHECKING:
-    from ..activation.cell import Cell
-    from ..supervision.lifecycle import Lifecycle
+    from ...activation.cell import Cell
+    from ...supervision.lifecycle import Lifecycle
 
 
 class Terms(NamedTuple):

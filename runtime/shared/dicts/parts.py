@@ -11,15 +11,15 @@ from collections.abc import AsyncIterator
 from functools import cached_property
 from typing import Any
 
-from ...actors.actor import Actor
-from ...actors.durable import DurableActor
-from ...actors.messages import handler
-from ...actors.verbs import using
-from ..tasks.api import Tasks
-from .dict_functions import load_functions, reduced, updated
-from .items import PAGE, StoredItems
+from ....actors.actor import Actor
+from ....actors.durable import DurableActor
+from ....actors.messages import handler
+from ....actors.verbs import using
+from ...tasks.api import Tasks
+from ..items import PAGE, StoredItems
+from ..shared import shared_of
+from .functions import load_functions, reduced, updated
 from .lru import Lru
-from .shared import shared_of
 
 PARTS = 64
 """The parts of a dict. Stored data depends on it."""

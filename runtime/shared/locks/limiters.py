@@ -9,10 +9,10 @@ from typing import Any
 
 from ringcast.clock import monotonic
 
-from ..flow.wakeup import Signal
+from ...flow.wakeup import Signal
+from ..owner import RETRY, OwnedService, Owner, shard_of
+from ..shared import Shared
 from .limiter_rules import Allowance, LimiterRules, LimiterSeat
-from .owner import RETRY, OwnedService, Owner, shard_of
-from .shared import Shared
 
 HOLD, HOLD_SECONDS_MAX = 0.02, 0.1
 """A node returns the rest of a share after this fraction of the period, and after these seconds at the latest."""

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, Rules, Seat
 
 DRIFT = 1.01
 """The factor by which periods are stretched, because clock rates may differ by half a percent each way."""

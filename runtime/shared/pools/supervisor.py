@@ -1,4 +1,4 @@
-"""Starts a pool, and supervises and resizes its actors. No call passes through here; see `pool_caller`."""
+"""Starts a pool, and supervises and resizes its actors. No call passes through here; see `caller`."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from typing import Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, RingcastError
 
-from ...actors.actor import Actor, actor_type
-from ...actors.placement import LeastLoaded, Local, Near, Placement, Ring, check_on
-from ...actors.pools import LeastBusy, RoundRobin
-from ...actors.props import Props, props
-from ...actors.ref import POOL, ActorRef
-from ...actors.shared import NAME_MAX, checked_name
-from ...actors.supervision import PERMANENT, OneForOne
-from ..registry.host_choice import placement_from_wire, placement_to_wire
-from .pool_caller import PoolCaller, Pools, pool_ref
-from .shared import Shared, cell_of, shared_of
-from .value_format import checked_count
+from ....actors.actor import Actor, actor_type
+from ....actors.placement import LeastLoaded, Local, Near, Placement, Ring, check_on
+from ....actors.pools import LeastBusy, RoundRobin
+from ....actors.props import Props, props
+from ....actors.ref import POOL, ActorRef
+from ....actors.shared import NAME_MAX, checked_name
+from ....actors.supervision import PERMANENT, OneForOne
+from ...registry.host_choice import placement_from_wire, placement_to_wire
+from ..shared import Shared, cell_of, shared_of
+from ..value_format import checked_count
+from .caller import PoolCaller, Pools, pool_ref
 
 SURVEY = 0.5
 """Seconds between an elastic pool's surveys of the members."""

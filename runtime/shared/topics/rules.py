@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from .roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, Rules, Seat
 
 
 class Listing:

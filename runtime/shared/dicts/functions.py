@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, NotAllowed
 
-from ...actors.naming import find_class, wire_name
-from ..tasks.options import check_function, declared, is_async, name_of, unwrapped
-from .value_format import ValueFormat
+from ....actors.naming import find_class, wire_name
+from ...tasks.options import check_function, declared, is_async, name_of, unwrapped
+from ..value_format import ValueFormat
 
 if TYPE_CHECKING:
-    from .shared import Shared
+    from ..shared import Shared
 
 Function = Callable[..., Any]
 
@@ -41,7 +41,7 @@ def pack_functions(
     sent = [form.migration, *functions]
     codec, pickled = shared.host.codec, None
     if codec.allows_pickle:
-        from ..tasks.functions import by_value, own_modules  # late: it loads cloudpickle
+        from ...tasks.functions import by_value, own_modules  # late: it loads cloudpickle
 
         packages = {name_of(one).partition(":")[0].partition(".")[0] for one in (form.of, *sent) if with_modules}
         with by_value([module for package in packages for module in own_modules(package)]):

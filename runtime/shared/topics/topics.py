@@ -11,16 +11,16 @@ from typing import Any, TypeVar, cast
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
 
-from ...actors.topics import Inbox, Topic, WhenFull
-from ...actors.turn import DEADLINE, running_turn
-from ..activation.context import open_transaction
-from ..activation.ownership import check_not_fenced
-from ..flow.inbox import BufferedInbox, let_readers_run, room_in
-from .owner import OwnedService, Owner, shard_of
-from .shared import Shared
-from .topic_hub import Hub
-from .topic_publisher import BATCH_BYTES, Publisher
-from .topic_rules import TopicRules, TopicSeat
+from ....actors.topics import Inbox, Topic, WhenFull
+from ....actors.turn import DEADLINE, running_turn
+from ...activation.context import open_transaction
+from ...activation.ownership import check_not_fenced
+from ...flow.inbox import BufferedInbox, let_readers_run, room_in
+from ..owner import OwnedService, Owner, shard_of
+from ..shared import Shared
+from .hub import Hub
+from .publisher import BATCH_BYTES, Publisher
+from .rules import TopicRules, TopicSeat
 
 T = TypeVar("T")
 

@@ -11,15 +11,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
-from ...actors.actor import Actor
-from ...actors.durable import DurableActor
-from ...actors.reminders import At
-from .items import MemoryItems, StoredItems
+from ....actors.actor import Actor
+from ....actors.durable import DurableActor
+from ....actors.reminders import At
+from ..items import MemoryItems, StoredItems
+from ..shared import cell_of, shared_of
 from .ledger import Lane, Ledger, Request, Response, decode, encode
 from .ledger_session import Sessions
 from .log_ledger import LogLedger
 from .queue_ledger import QueueLedger
-from .shared import cell_of, shared_of
 
 T = TypeVar("T")
 

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, StoreError
 
-from ...actors.durable import DurableActor
-from ...discovery.partitions.groups import SHARED, WITH_STORE
-from ..flow.wakeup import Signal
+from ....actors.durable import DurableActor
+from ....discovery.partitions.groups import SHARED, WITH_STORE
+from ...flow.wakeup import Signal
+from ..owner import RETRY, Line, OwnedService, Owner, shard_of
+from ..shared import Shared
 from .lock_rules import LockRules, LockSeat, Ticket
-from .owner import RETRY, Line, OwnedService, Owner, shard_of
-from .shared import Shared
 
 if TYPE_CHECKING:
-    from ...discovery.member import View
+    from ....discovery.member import View
 
 
 @dataclass

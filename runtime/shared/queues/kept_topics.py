@@ -7,16 +7,16 @@ import zlib
 from collections import deque
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from ...actors.supervision import Backoff
-from ...actors.topics import Inbox, Topic, WhenFull
-from ..flow.wakeup import Signal
+from ....actors.supervision import Backoff
+from ....actors.topics import Inbox, Topic, WhenFull
+from ...flow.wakeup import Signal
+from ..value_format import ValueFormat, key_text
 from .ledger import Lane
 from .ledger_owner import LogOwner
 from .ledger_session import Session, Taking, session_of, withdraw
-from .value_format import ValueFormat, key_text
 
 if TYPE_CHECKING:
-    from .shared import Shared
+    from ..shared import Shared
 
 T = TypeVar("T")
 

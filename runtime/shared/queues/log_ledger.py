@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from .ledger import BATCH_BYTES, Grant, Lane, Ledger, decode, encode
 
 if TYPE_CHECKING:
-    from .items import Items
+    from ..items import Items
 
 
 @dataclass(slots=True)

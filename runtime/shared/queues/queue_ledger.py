@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from .ledger import Grant, Lane, Ledger, decode, encode
 
 if TYPE_CHECKING:
-    from .items import Items
+    from ..items import Items
 
 ID_KEEP = 86_400.0
 """Seconds for which the id of a put is remembered."""

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from .dict_parts import PARTS, Part
+from ..shared import Service, Shared, cell_of, shared_of
 from .lru import Lru
-from .shared import Service, Shared, cell_of, shared_of
+from .parts import PARTS, Part
 
 if TYPE_CHECKING:
     import asyncio
 
-    from ...actors.context import Timer
-    from ...discovery.member import View
+    from ....actors.context import Timer
+    from ....discovery.member import View
 
 SWEEP = 60.0
 """Minimum seconds between a part's searches for expired values."""

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgpack
 
 if TYPE_CHECKING:
-    from .items import Items
+    from ..items import Items
 
 encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
 decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb

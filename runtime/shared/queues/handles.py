@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ringcast.errors import StoreError
 
-from ...actors.queues import FailedItem, Queue
-from ...actors.supervision import Backoff
+from ....actors.queues import FailedItem, Queue
+from ....actors.supervision import Backoff
+from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
 from .ledger_session import Session, Sessions, Taking, session_of, withdraw
-from .value_format import Handle, checked_count, checked_seconds, key_text
 
 if TYPE_CHECKING:
-    from ...actors.keys import ActorKey
-    from .shared import Shared
+    from ....actors.keys import ActorKey
+    from ..shared import Shared
 
 T = TypeVar("T")
 

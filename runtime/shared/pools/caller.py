@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallTimeout
 
-from ...actors.ref import POOL, ActorRef, UnknownRef, display, ref_class
-from ...actors.turn import DEADLINE, running_turn
-from ...actors.verbs import tell, using
-from ..links.calls import SCALARS
-from .shared import Service, Shared
+from ....actors.ref import POOL, ActorRef, UnknownRef, display, ref_class
+from ....actors.turn import DEADLINE, running_turn
+from ....actors.verbs import tell, using
+from ...links.calls import SCALARS
+from ..shared import Service, Shared
 
 if TYPE_CHECKING:
-    from ...actors.messages import Message
+    from ....actors.messages import Message
 
 QUICK = 0.005
 """Seconds within which a reply counts as quick."""

@@ -15,13 +15,13 @@ from typing import Any
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 
-from ...actors.actor import Actor
-from ...actors.messages import handler
-from ...actors.topics import TOPIC_ENDPOINT, Inbox, Topic
-from ..clients.topics import not_exposed
-from ..flow.wakeup import Signal
-from .shared import cell_of, shared_of
-from .topic_publisher import BATCH_BYTES, OVERHEAD_BYTES
+from ....actors.actor import Actor
+from ....actors.messages import handler
+from ....actors.topics import TOPIC_ENDPOINT, Inbox, Topic
+from ...clients.topics import not_exposed
+from ...flow.wakeup import Signal
+from ..shared import cell_of, shared_of
+from .publisher import BATCH_BYTES, OVERHEAD_BYTES
 from .topics import LiveInbox, LiveTopic, Topics
 
 HEARTBEAT = 1.0

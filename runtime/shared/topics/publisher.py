@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
-from ..flow.wakeup import Signal
-from .owner import RETRY
+from ...flow.wakeup import Signal
+from ..owner import RETRY
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ...activation.host import Host
 
 OVERHEAD_BYTES = 48
 """The memory that a waiting message takes beyond its length. The sizes below include it."""

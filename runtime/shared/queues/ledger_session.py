@@ -20,15 +20,15 @@ from ringcast.errors import (
     Unreachable,
 )
 
-from ...actors.turn import running_turn
-from ..activation.ownership import check_not_fenced
-from ..flow.wakeup import Signal
+from ....actors.turn import running_turn
+from ...activation.ownership import check_not_fenced
+from ...flow.wakeup import Signal
+from ..shared import Service, Shared
 from .ledger import BATCH, BATCH_BYTES, Grant, Lane, Request, Response, decode, encode
-from .shared import Service, Shared
 
 if TYPE_CHECKING:
-    from ...actors.supervision import Backoff
-    from ...discovery.member import View
+    from ....actors.supervision import Backoff
+    from ....discovery.member import View
 
 POLL = 5.0
 """Seconds after which a waiting node asks again, in case a wake-up was lost. An unused session ends after as long."""

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from ringcast.errors import Unreachable
 
-from ...actors.dicts import Cache, Dict
-from ...actors.keys import plain_key
-from ...actors.messages import TIMEOUT_MAX
-from ...actors.turn import running_turn
-from ...actors.verbs import submit, using
-from ..stores.interfaces import settle
+from ....actors.dicts import Cache, Dict
+from ....actors.keys import plain_key
+from ....actors.messages import TIMEOUT_MAX
+from ....actors.turn import running_turn
+from ....actors.verbs import submit, using
+from ...stores.interfaces import settle
+from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .cache_parts import CachePart, Caches
-from .dict_functions import CodeMissing, Function, pack_functions
-from .dict_parts import PARTS, DictPart, Part
-from .value_format import Handle, checked_count, checked_seconds, key_text
+from .functions import CodeMissing, Function, pack_functions
+from .parts import PARTS, DictPart, Part
 
 if TYPE_CHECKING:
-    from .shared import Shared
+    from ..shared import Shared
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
-from .roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, Rules, Seat
 
 COUNT_BITS = 32
 

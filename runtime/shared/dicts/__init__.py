@@ -1,0 +1,1 @@
+"""Dicts and caches, split into parts that the ring places."""

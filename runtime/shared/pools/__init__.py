@@ -1,0 +1,1 @@
+"""Pools: one reference to many equal actors."""

@@ -1,0 +1,1 @@
+"""Queues and kept topics: stored messages that are delivered at least once."""
