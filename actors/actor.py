@@ -135,25 +135,25 @@ def _checked_options(cls: type[Actor], keywords: dict[str, Any]) -> ClassOptions
         return TypeError(f"class {cls.__qualname__}: {option}={getattr(options, option)!r}; {what}")
 
     if isinstance(options.mailbox, bool) or not isinstance(options.mailbox, int) or options.mailbox < 1:
-        raise refuse("mailbox", "it takes a whole number of messages, at least 1")
+        raise refuse("mailbox", "the option takes a whole number of messages, at least 1")
     if options.idle_after is not None and not (
         isinstance(options.idle_after, (int, float))
         and not isinstance(options.idle_after, bool)
         and options.idle_after > 0
     ):
-        raise refuse("idle_after", "it takes seconds greater than 0, or None for never")
+        raise refuse("idle_after", "the option takes seconds greater than 0, or None for never")
     if not isinstance(options.supervision, Strategy):
-        raise refuse("supervision", "it takes OneForOne(...), OneForAll(...) or RestForOne(...)")
+        raise refuse("supervision", "the option takes OneForOne(...), OneForAll(...) or RestForOne(...)")
     if not isinstance(options.placement, Placement):
-        raise refuse("placement", "it takes Ring(), Labels(...) or another placement")
+        raise refuse("placement", "the option takes Ring(), Labels(...) or another placement")
     if not isinstance(options.restart_on, tuple) or not all(
         isinstance(error, type) and issubclass(error, BaseException) for error in options.restart_on
     ):
-        raise refuse("restart_on", "it takes a tuple of exception classes")
+        raise refuse("restart_on", "the option takes a tuple of exception classes")
     if options.name is not None and (not isinstance(options.name, str) or not 0 < len(options.name) <= 200):
-        raise refuse("name", "it takes a string of 1 to 200 characters")
+        raise refuse("name", "the option takes a string of 1 to 200 characters")
     if not isinstance(options.expose, bool):
-        raise refuse("expose", "it takes True, for clients to call its messages, or False")
+        raise refuse("expose", "the option takes True, for clients to call its messages, or False")
     return options
 
 

@@ -90,7 +90,7 @@ RULES = (
     _rule("runtime/links/link.py", "mailbox"),
     _rule("runtime/routing/incoming.py", "mailbox"),
     _rule("runtime/flow/in_flight.py", "mailbox"),
-    _rule("runtime/transport/connection.py", "write", r"^(write|_has_room|send_parts|go_on)$"),
+    _rule("runtime/transport/connection.py", "write", r"^(write|_has_room|send_parts|send_pieces)$"),
     _rule("runtime/transport/large_sender.py", "write"),
     _rule("runtime/transport/connection.py", "unpack", r"^(_batch|_take_in)$", r"feed|unpack|check_msgpack"),
     _rule("runtime/transport/connection.py", "read"),

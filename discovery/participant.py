@@ -383,7 +383,7 @@ class Participant:
                 case SelfFence(_, me):
                     self._who = me.identity
                     self._runs.add(me.incarnation)
-                    self._swim.go_on_as(me.incarnation)
+                    self._swim.set_incarnation(me.incarnation)
                     self._handoff.fence()
                     outward.append(effect)
                 case Notify(MemberLost(member)):

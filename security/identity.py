@@ -114,10 +114,10 @@ def identity_of(der: bytes) -> Identity:
         allow = _allowed(certificate)
         signer = [str(part.value) for part in certificate.issuer.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
     except Exception as error:  # the parser raises many exception types for malformed input
-        raise HandshakeRefused(f"its certificate cannot be read: {error}") from error
+        raise HandshakeRefused(f"the certificate cannot be read: {error}") from error
     if len(ours) != 1:
         raise HandshakeRefused(
-            f"its certificate has {len(ours)} names of the form ringcast://CLUSTER/node/NAME; it needs one"
+            f"the certificate has {len(ours)} names of the form ringcast://CLUSTER/node/NAME; it needs one"
         )
     role, cluster, name = _parts(ours[0])
     match = _SIGNER.fullmatch(signer[0]) if len(signer) == 1 else None
@@ -129,14 +129,14 @@ def identity_of(der: bytes) -> Identity:
 def _parts(uri: str) -> tuple[Role, str, str]:
     match = re.fullmatch(r"ringcast://([^/]+)/(node|client)/([^/]+)", uri)
     if match is None:
-        raise HandshakeRefused(f"its certificate names {uri[:200]!r}, not ringcast://CLUSTER/node/NAME")
+        raise HandshakeRefused(f"the certificate names {uri[:200]!r}, not ringcast://CLUSTER/node/NAME")
     role: Role = NODE if match[2] == NODE else CLIENT
     cluster, name = unquote(match[1]), unquote(match[3])
     if len(name) > NAME_MAX or not (cluster + name).isprintable():
-        raise HandshakeRefused(f"its certificate names {uri[:200]!r}: the limit is {NAME_MAX} printable characters")
+        raise HandshakeRefused(f"the certificate names {uri[:200]!r}: the limit is {NAME_MAX} printable characters")
     if identity_uri(cluster, role, name) != uri:
         raise HandshakeRefused(
-            f"its certificate names {uri[:200]!r}, which must be written {identity_uri(cluster, role, name)[:200]!r}"
+            f"the certificate names {uri[:200]!r}, which must be written {identity_uri(cluster, role, name)[:200]!r}"
         )
     return role, cluster, name
 

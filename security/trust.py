@@ -128,7 +128,7 @@ class Trust:
             renew_at=credential.older_until if now < credential.older_until else material.renew_at,
         )
 
-    def heed(self, accepted: object) -> None:
+    def drop_retired_keys(self, accepted: object) -> None:
         """Drop the credential's keys that are missing from `accepted`, as reported by a member with the secret."""
         if not isinstance(self._origin, FromCredential) or not isinstance(accepted, list):
             return
@@ -373,10 +373,10 @@ def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = No
     identity = identity_of(der)
     wanted = CLIENT if channel == CLIENTS and expected is None else NODE
     if identity.role != wanted:
-        raise HandshakeRefused(f"it is {identity}, and only a {wanted} may use this channel")
+        raise HandshakeRefused(f"the peer is {identity}, and only a {wanted} may use this channel")
     if identity.cluster != cluster:
         raise HandshakeRefused(
-            f"it is {identity}, and this is cluster {cluster!r}: give both the same cluster name, or keep them apart"
+            f"the peer is {identity}, and this is cluster {cluster!r}: give both the same name, or keep them apart"
         )
     if expected is not None and not identity.speaks_for(expected):
         raise HandshakeRefused(f"node {expected} was dialled, and {identity} answered: its address was reused")
@@ -394,11 +394,11 @@ def explained(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         match error.verify_code:
             case 10:  # see `has_expired`
-                return "its certificate has expired: check the clocks, or reissue the credential"
+                return "the peer's certificate has expired: check the clocks, or reissue the credential"
             case 9:
-                return "its certificate is not valid yet: a clock is wrong by more than an hour"
+                return "the peer's certificate is not valid yet: a clock is wrong by more than an hour"
             case _:
-                return f"it has another secret, or none of this cluster ({error.verify_message})"
+                return f"the peer has another secret, or none of this cluster ({error.verify_message})"
     for mark, meaning in _MEANINGS.items():
         if mark in text:
             return meaning
@@ -406,15 +406,15 @@ def explained(error: BaseException) -> str:
 
 
 _MEANINGS = {
-    "UNKNOWN_CA": "it refuses this side's certificate: it has another secret",
-    "CERTIFICATE_EXPIRED": "it refuses this side's certificate, which has expired there: compare the clocks",
-    "BAD_CERTIFICATE": "it refuses this side's certificate",
+    "UNKNOWN_CA": "the peer refuses this side's certificate: it has another secret",
+    "CERTIFICATE_EXPIRED": "the peer refuses this side's certificate, which has expired there: compare the clocks",
+    "BAD_CERTIFICATE": "the peer refuses this side's certificate",
     "CERTIFICATE_REQUIRED": "the peer requires a certificate, and this side sent none",
-    "UNSUPPORTED_CERTIFICATE": "it refuses this side's certificate, which is for another purpose",
-    "NO_APPLICATION_PROTOCOL": "it does not speak this protocol",
-    "WRONG_VERSION_NUMBER": "it does not speak TLS: is it another program, or a node with tls=False?",
-    "UNSUPPORTED_PROTOCOL": "it does not speak TLS 1.3",
-    "PROTOCOL_VERSION": "it does not speak TLS 1.3",
+    "UNSUPPORTED_CERTIFICATE": "the peer refuses this side's certificate, which is for another purpose",
+    "NO_APPLICATION_PROTOCOL": "the peer does not speak this protocol",
+    "WRONG_VERSION_NUMBER": "the peer does not speak TLS: is it another program, or a node with tls=False?",
+    "UNSUPPORTED_PROTOCOL": "the peer does not speak TLS 1.3",
+    "PROTOCOL_VERSION": "the peer does not speak TLS 1.3",
 }
 """Explanations of OpenSSL's alert and error names."""
 

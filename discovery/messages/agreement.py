@@ -77,10 +77,12 @@ class Charter:
         """Return a message that explains how an applicant's settings differ from `theirs`, the cluster's."""
         if self.config != theirs.config:
             return (
-                "it would place actors elsewhere than the members do: give all the same split_brain=…, and the same "
-                "version of ringcast"
+                "the joining node would place actors elsewhere than the members do: give all nodes the same "
+                "split_brain=…, and the same version of ringcast"
             )
-        return f"it assumes clocks that drift by {self.drift_ppm} ppm, the members assume {theirs.drift_ppm}"
+        return (
+            f"the joining node assumes clocks that drift by {self.drift_ppm} ppm, the members assume {theirs.drift_ppm}"
+        )
 
 
 def other_store(its: str, theirs: str) -> str:

@@ -55,7 +55,7 @@ class Field(Generic[T]):
     read: Callable[[object], T]
 
 
-def _as_it_is(value: object) -> object:
+def _unchanged(value: object) -> object:
     return value
 
 
@@ -136,10 +136,10 @@ def _read_bits(value: object) -> int:
     return int.from_bytes(value, "little")
 
 
-_TEXT: Field[str] = Field(_as_it_is, text_of)
-_NUMBER: Field[int] = Field(_as_it_is, number_of)
-_FLAG: Field[bool] = Field(_as_it_is, flag_of)
-_ADDRESS: Field[str] = Field(_as_it_is, address_of)
+_TEXT: Field[str] = Field(_unchanged, text_of)
+_NUMBER: Field[int] = Field(_unchanged, number_of)
+_FLAG: Field[bool] = Field(_unchanged, flag_of)
+_ADDRESS: Field[str] = Field(_unchanged, address_of)
 _MEMBER = Field(pack_member, unpack_member)
 _IDENTITY: Field[Identity] = Field(list, _read_identity)
 VIEW = Field(_write_view, _read_view)

@@ -182,7 +182,7 @@ class Swim:
         """Count a local failure to send a datagram against this node's health, not against the recipient."""
         self.health.worsen()
 
-    def go_on_as(self, incarnation: int) -> None:
+    def set_incarnation(self, incarnation: int) -> None:
         """Switch this node to a new incarnation and gossip it."""
         self.me = replace(self.me, incarnation=incarnation, refutation=0)
         self.health.reset()

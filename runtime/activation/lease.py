@@ -37,7 +37,7 @@ REFUSE_INTERVAL = 0.25
 class Waiting(Protocol):
     """A component that waits for the lease."""
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume, because the lease is back."""
         ...
 
@@ -115,7 +115,7 @@ class LeaseWatch:
         self.first.set()
         waiting, self._waiting = self._waiting, {}
         for waiter in waiting:
-            waiter.go_on()
+            waiter.resume()
         if was_lost:
             self._log.info("this node has its lease again, and serves")
             self.on_changed(True)
@@ -225,7 +225,7 @@ class _FutureWaiter:
         self.over: asyncio.Future[None] = lease_watch.loop.create_future()
         self._lease_watch = lease_watch
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resolve the future."""
         if not self.over.done():
             self.over.set_result(None)

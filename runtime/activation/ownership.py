@@ -238,7 +238,7 @@ class Ownership:
         """The cells that wait for their partition or for the lease."""
         return self._paused
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume the paused cells, because the lease is back."""
         if self._left or self._ended:
             self._lease_watch.loop.call_soon(self._release_counts)  # once the links have written

@@ -18,7 +18,7 @@ OPTIONAL_COLUMNS: dict[str | None, tuple[str, ...]] = {
     "restarts": ("running", "mailbox"),
     "running": ("failures", "restarts", "mailbox"),
 }
-"""What a narrow terminal leaves out, so that the sorted column stays."""
+"""The columns that a narrow terminal omits, so that the sorted column stays."""
 
 
 def _checked_nodes(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:

@@ -151,9 +151,9 @@ class ClientLink(Link):
             else:
                 self.down(self.connection, why)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume writing now that the lease is renewed, and complete a deferred close."""
-        super().go_on()
+        super().resume()
         self._close_now()
 
     def give_up(self) -> None:
@@ -425,14 +425,16 @@ class ClientLink(Link):
         if not kinds.is_known(frame.class_name):
             raise self._unreachable(frame, "no member of the cluster hosts its class")
         if frame.node is not None and frame.node not in kinds.members:
-            raise self._unreachable(frame, f"it ran on node {frame.node}, which has left the cluster or was lost")
+            raise self._unreachable(
+                frame, f"the actor ran on node {frame.node}, which has left the cluster or was lost"
+            )
         kind = kinds.named(frame.class_name)
         message = kind.message(frame.method)
         if message is not None:
             check_exposed(message, frame.key)
             return message
         if kind.is_here:
-            raise self._unreachable(frame, f"its class has no message {frame.method!r} on node {self.node_id}")
+            raise self._unreachable(frame, f"the actor's class has no message {frame.method!r} on node {self.node_id}")
         return named_message(frame.class_name, frame.method)
 
     def _check_room(self, frame: CallFrame) -> None:

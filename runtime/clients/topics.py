@@ -96,7 +96,7 @@ class ClientInbox(BufferedInbox[T]):
         self._ahead = 0
         """Messages received or missed that `_positions` does not include yet."""
         self._unconfirmed: Any = None
-        """The endpoint that waits to hear that the latest message of a kept topic is done."""
+        """The endpoint that awaits confirmation that the latest message of a kept topic is done."""
 
     async def _attach(self) -> None:
         router = self._topic.router

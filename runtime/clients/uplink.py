@@ -154,7 +154,7 @@ class GatewayLink(Link):
             case [wire.HOLD, bool() as held]:
                 self.hold_back("peer", held)
             case [wire.BYE, *reason]:
-                self._uplink.dismissed(self, str(reason[0]) if reason else "it has left the cluster")
+                self._uplink.dismissed(self, str(reason[0]) if reason else "the node has left the cluster")
             case _:
                 raise CodecError(f"unexpected frame from the node: {frame!r:.100}")
 
@@ -355,7 +355,7 @@ class Uplink:
                 raw, _ = await loop.create_connection(lambda: protocol, host, port)
                 await answer
         except TimeoutError:
-            raise Unreachable(f"it has not answered within {HANDSHAKE} s", certainty=NOT_SENT) from None
+            raise Unreachable(f"the node has not answered within {HANDSHAKE} s", certainty=NOT_SENT) from None
         finally:
             if connection.link is None and raw is not None:
                 raw.close()
@@ -376,7 +376,7 @@ class Uplink:
         identity = identity_of(der)
         if identity.role != NODE or identity.cluster != self.credentials.cluster:
             raise HandshakeRefused(
-                f"it is {identity}, and this client's credential is for {self.credentials.cluster!r}"
+                f"the peer is {identity}, and this client's credential is for {self.credentials.cluster!r}"
             )
         return identity
 
@@ -453,8 +453,8 @@ def _checked(hello: dict[str, Any], identity: Identity | None) -> tuple[str, int
         raise HandshakeRefused(f"the node says: {hello['refused']}")
     node, limit, room = hello.get("node"), hello.get("max_message"), hello.get("in_flight")
     if not isinstance(limit, int) or not isinstance(room, int):
-        raise HandshakeRefused("its hello has no limits: is it an older node?")
+        raise HandshakeRefused("the peer's hello has no limits: is it an older node?")
     if not isinstance(node, str) or identity is None or not identity.speaks_for(node):
-        raise HandshakeRefused(f"it says that it is node {node!r:.100}, and its certificate is that of {identity}")
+        raise HandshakeRefused(f"the peer claims to be node {node!r:.100}, and its certificate is that of {identity}")
     check_protocol(hello, f"node {node}", "this client")
     return node, limit, room

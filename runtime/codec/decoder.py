@@ -194,7 +194,7 @@ class Decoder:
             return
         if weigh(bytes(data), limit) > limit:
             raise CodecError(
-                f"it would take more than {limit} bytes of memory here, the limit for a client's message: "
+                f"the value would take more than {limit} bytes of memory here, the limit for a client's message: "
                 f"send less at once, or raw bytes, or raise NodeConfig(client_decoded_bytes=…)"
             )
 

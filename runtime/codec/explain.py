@@ -18,7 +18,7 @@ from ringcast.errors import CodecError
 from .local_objects import local_reason
 from .records import slot_names, slot_values
 
-TOO_DEEP = "it is nested too deeply, or contains itself"
+TOO_DEEP = "the value is nested too deeply, or contains itself"
 ACTOR_REFUSED = "an actor cannot travel, only references to it: pass `self.context.me` instead of `self`"
 
 _STEPS_TO_A_CYCLE = 16

@@ -73,7 +73,7 @@ class StoredActor:
                 end = monotonic() + STOP_WAIT
                 while cell.actor is not None:
                     if monotonic() > end:
-                        raise self._refusal("it is still busy, and nothing was deleted; try again")
+                        raise self._refusal("the actor is still busy, and nothing was deleted; try again")
                     await asyncio.sleep(POLL_INTERVAL)
             row = await self._claim()
             if row.payload is not None:

@@ -58,7 +58,7 @@ class RowFormat:
         """
         version, content, stored = self._codec.unpack_stored(payload, for_migration=schema < self.schema)
         if version != FORMAT:
-            raise CodecError(f"it has format {version!r}, and this version of ringcast knows {FORMAT}")
+            raise CodecError(f"the row has format {version!r}, and this version of ringcast knows {FORMAT}")
         reminders = ReminderTable(map(Reminder.from_parts, stored)) if stored else NO_REMINDERS
         state = self._form.state(content, schema, actor)
         if schema < self.schema:

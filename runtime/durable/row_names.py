@@ -56,7 +56,7 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
 def tuple_key(text: str) -> Any:
     """Parse a tuple key as it is written in a row's name, or raise `ValueError`."""
     if not isinstance(parts := json.loads(text), list):
-        raise ValueError("it is not a JSON array")
+        raise ValueError("the name is not a JSON array")
     return _key(parts)
 
 

@@ -1,1 +1,1 @@
-"""What ringcast serves over HTTP: probes, metrics and the dashboard. Imported only when it is switched on."""
+"""The HTTP endpoints: probes, metrics and the dashboard. Imported only when it is switched on."""

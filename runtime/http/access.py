@@ -55,7 +55,7 @@ class Access:
 
     @property
     def audience(self) -> str:
-        """Says who may see the dashboard."""
+        """A description of the users who may see the dashboard."""
         if self._token is not None:
             return "open to whoever has the token"
         return (

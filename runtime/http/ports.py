@@ -75,7 +75,7 @@ def reserved(host: str, port: int, cluster: str) -> Iterator[None]:
                         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 fcntl.flock(held.enter_context(own.open("a")), fcntl.LOCK_SH)
         except BlockingIOError:
-            why = "it is in use by workers of another cluster; give another port"
+            why = "the port is in use by workers of another cluster; give another port"
             raise ConfigError(f"cannot serve HTTP on {join_address(host, port)}: {why}") from None
         except (OSError, ConfigError):
             pass

@@ -94,7 +94,7 @@ class Handshake:
             raise HandshakeRefused(f"the peer says: {hello['refused']}")
         node = hello.get("node")
         if not isinstance(node, str):
-            raise HandshakeRefused(f"it says that it is node {node!r}, which is not a valid node id")
+            raise HandshakeRefused(f"the peer claims to be node {node!r}, which is not a valid node id")
         protocol = hello.get("protocol")
         if not (
             isinstance(protocol, list)
@@ -117,7 +117,7 @@ class Handshake:
 
         if identity is not None and not identity.speaks_for(node):
             raise HandshakeRefused(
-                f"it tells node {self._node_id} that it is node {node}, and its certificate is that of {identity}"
+                f"the peer tells node {self._node_id} that it is node {node}, and its certificate is that of {identity}"
             )
         if identity is not None and self._trust.is_over(identity):  # by this node's clock; TLS uses the system's
             self._on_expired(node)

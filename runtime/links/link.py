@@ -63,7 +63,7 @@ class Link(Outbound):
     ) -> None:
         """Create a link that is not connected yet."""
         super().__init__(peer, node_id, router, incoming, codec, blob)
-        self.trouble = "it has not been dialled yet"
+        self.trouble = "the node has not been dialled yet"
         self.has_sent_bye = False
         """Whether the peer has sent BYE on this connection."""
         self.identity: Identity | None = None
@@ -96,7 +96,7 @@ class Link(Outbound):
     def up(self, connection: Connection, codec: Codec, max_message: int) -> None:
         """Attach a connection that has completed its handshake, closing any previous one."""
         if self.connection is not None:
-            self.down(self.connection, "it was replaced by a newer connection")
+            self.down(self.connection, "the connection was replaced by a newer one")
         self.use(codec)
         self.max_message = max_message
         self.connection = connection
@@ -145,7 +145,7 @@ class Link(Outbound):
         self.trouble = why
         self._out.clear()
         self._behind.clear()
-        if self._gathers == READ:  # closed in the middle of a read, so `heard` may never be called
+        if self._gathers == READ:  # closed in the middle of a read, so `end_read` may never be called
             self._gathers = NO
         connection.close()
         self.incoming.link_lost(self)
@@ -204,7 +204,7 @@ class Link(Outbound):
             self.trickle.clear()
             self.router.routes.release(self)
             if self.connection is not None:
-                self.connection.go_on()
+                self.connection.send_pieces()
 
     def _reserve(self) -> int:
         """Return how many bytes of new messages the peer accepts while it applies backpressure."""
@@ -499,7 +499,7 @@ class Link(Outbound):
             case wire.HOLD:
                 self.hold_back("peer", frame[1] is True)
             case wire.BYE:
-                self.trouble = "it has left the cluster"
+                self.trouble = "the node has left the cluster"
                 self.has_sent_bye = True
             case _:
                 raise CodecError(f"a frame of unknown kind {code!r}")

@@ -132,13 +132,13 @@ class Outbound:
         self._gathers = NO
         self.flush()
 
-    def hears(self) -> None:
-        """Start a read: batch replies until `heard` is called."""
+    def begin_read(self) -> None:
+        """Start a read: batch replies until `end_read` is called."""
         if not self._gathers:
             self._gathers = READ
             self._waited = self.account.waiting
 
-    def heard(self) -> None:
+    def end_read(self) -> None:
         """Finish a read: write the replies, unless newly queued messages may add theirs within this tick."""
         self._writes_at_once = not self._is_granted
         self._is_granted = False
@@ -184,7 +184,7 @@ class Outbound:
     # ---- without a lease -------------------------------------------------------------------------
 
     def may_write(self) -> bool:
-        """Return whether large messages may be written now. If not, `Connection.go_on` is called later."""
+        """Return whether large messages may be written now. If not, `Connection.send_pieces` is called later."""
         if boot_time() < self.gate.until:
             return True
         if self.lease_watch.hold(self):
@@ -200,11 +200,11 @@ class Outbound:
         self._drop_effects()
         return True
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Write the frames that were waiting for the lease."""
         self.flush()
         if self.connection is not None:
-            self.connection.go_on()
+            self.connection.send_pieces()
 
     def give_up(self) -> None:
         """Handle a lost lease: drop the effects of turns, fail their callers, and write the remaining frames."""
@@ -218,7 +218,7 @@ class Outbound:
         if out:
             connection.write(out)
         connection.drop_effects()
-        connection.go_on()
+        connection.send_pieces()
 
     def _drop_effects(self) -> None:
         """Remove the effects of turns from the batch, and report an error for each."""

@@ -238,7 +238,7 @@ class Peers:
     def _learn_accepted_keys(self, identity: Identity | None, hello: dict[str, Any]) -> None:
         """Learn which keys of the secret are still accepted, if the peer holds the secret."""
         if identity is not None and not self.trust.was_issued(identity):
-            self.trust.heed(hello.get("accepts"))
+            self.trust.drop_retired_keys(hello.get("accepts"))
 
     def _forget(self, link: Link) -> None:
         """Remove an unused link to a non-member. One certificate can claim any number of node ids."""
@@ -270,7 +270,7 @@ class Peers:
         else:
             self._routes.peer_gone(link)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Do nothing when the lease is regained: waiting links are notified directly."""
 
     def give_up(self) -> None:

@@ -89,7 +89,7 @@ def opened(body: bytes) -> dict[str, Any]:
     check_msgpack(body, depth=MAX_DEPTH)
     message = cast("object", msgpack.unpackb(body))  # pyright: ignore[reportUnknownMemberType]
     if not isinstance(message, dict):
-        raise ValueError("it is not a map")
+        raise ValueError("the request is not a map")
     return cast("dict[str, Any]", message)
 
 
@@ -216,7 +216,7 @@ class Control:
                 self._audit_refusal(asker, who, f"a limited node may not request {what}")
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
             case "leave" | "dissolve" if request.get("node") != self._node.id:
-                raise ValueError(f"it is for node {request.get('node')!r:.100}, and this is {self._node.id}")
+                raise ValueError(f"the request is for node {request.get('node')!r:.100}, and this is {self._node.id}")
             case "leave":
                 audit("node drained", node=self._node.id, who=who, address=asker, by=request.get("by"))
                 self.was_told_to_leave = True

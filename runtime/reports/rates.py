@@ -28,7 +28,7 @@ class ClassLoad:
 
 
 class Load:
-    """What one node did between two reports. If they are the same report, all rates are zero."""
+    """One node's activity between two reports. If both are the same report, all rates are zero."""
 
     def __init__(self, before: Report, after: Report) -> None:
         """Compare the reports."""

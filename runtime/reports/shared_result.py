@@ -1,4 +1,4 @@
-"""`SharedResult`: one computation serves all who ask while it runs, and for a second after it began."""
+"""`SharedResult`: one computation serves all callers while it runs, and for a second after it began."""
 
 from __future__ import annotations
 

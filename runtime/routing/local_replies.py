@@ -86,7 +86,7 @@ class LocalSink:
         if not self._router.lease_watch.hold(self):
             self.give_up()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Deliver the held replies after the lease is regained."""
         held, self._held = self._held, []
         for deliver, number, value in held:

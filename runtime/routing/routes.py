@@ -230,7 +230,7 @@ class Routes:
         for parcel in waiting:
             self._refuse(parcel, self._lease_watch.refusal(route.name, parcel.message.name))
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Do nothing when the lease is regained: routes resume when their links reconnect."""
 
     def give_up(self) -> None:

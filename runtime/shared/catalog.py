@@ -46,7 +46,7 @@ HANDLES: dict[str, str] = {
     "subscriptions": "topics.subscriptions:Subscriptions",
     "topic": "topics.topics:open_topic",
 }
-"""What `SharedAccess._open` creates. Each is called with the node's `Shared` and the caller's arguments.
+"""The factories for `SharedAccess._open`. Each is called with the node's `Shared` and the caller's arguments.
 
 ``kept_topic`` is called with the name, type and `keep` of a topic, and returns a `Topic`.
 """

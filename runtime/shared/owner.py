@@ -1,4 +1,4 @@
-"""Runs the protocol of `roll_call` between a keyed actor, the `Owner`, and each member's `Line` to it.
+"""Runs the protocol of `roll_call` between a keyed actor, the `Owner`, and each member's `OwnerLink` to it.
 
 Names are hashed into `SHARDS` shards with one owner each. A new name therefore costs no roll call and leaves nothing
 behind. A member sends its requests with an ask, whose reply carries its notices. Other notices, and the roll call, are
@@ -21,7 +21,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 from ...actors.actor import Actor, actor_type
 from ..flow.wakeup import Signal
 from .catalog import built_in_class
-from .roll_call import Rules, Seat
+from .roll_call import MemberState, Rules
 from .shared import Service, Shared, cell_of, shared_of
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ...discovery.member import View
 
 R = TypeVar("R", bound=Rules)
-S = TypeVar("S", bound=Seat)
+S = TypeVar("S", bound=MemberState)
 
 SHARDS = 16
 """The number of owners for each kind of object. All members must agree on it."""
@@ -133,17 +133,17 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
                 reply = await self._shared.call(node, type(self._service), verb, run, self._cell.key, argument)
                 if reply is not None:
                     return reply
-            if all(member.id != node for member in self._shared.members):  # it has turned out to be limited
+            if all(member.id != node for member in self._shared.members):  # the node turned out to be limited
                 self._follow_view()
             await asyncio.sleep(RETRY)
 
 
-class Line(Generic[S]):
+class OwnerLink(Generic[S]):
     """Sends a member's requests to the owner of one shard, with one ask under way at a time."""
 
-    def __init__(self, service: OwnedService[S], shard: int, seat: S) -> None:
+    def __init__(self, service: OwnedService[S], shard: int, state: S) -> None:
         """Start idle."""
-        self.seat = seat
+        self.state = state
         self.changed = Signal()
         """Fires when an ask has ended or notices have arrived."""
         self._service = service
@@ -168,14 +168,14 @@ class Line(Generic[S]):
         self.flush()
 
     def flush(self) -> None:
-        """Send the seat's requests."""
-        seat, service = self.seat, self._service
+        """Send this member's requests."""
+        state, service = self.state, self._service
         host = service.host
-        if self._is_asking or self.retry or host.ended or not (seat.channel.unacknowledged or self._must_ask):
+        if self._is_asking or self.retry or host.ended or not (state.channel.unacknowledged or self._must_ask):
             return
         self._is_asking, self._must_ask = True, False
         run = service.peers.incarnation
-        args = host.node_id, run, host.view_number, seat.channel.packet(seat.epoch)
+        args = host.node_id, run, host.view_number, state.channel.packet(state.epoch)
         try:  # in an empty context, because the ask does not belong to the caller's turn
             call = contextvars.Context().run(service.shared.router.ask, self.ref, self._message, args, {})
         except RingcastError as error:
@@ -194,7 +194,7 @@ class Line(Generic[S]):
     def _ended(self, run: int, reply: list[Any] | None, error: BaseException | None) -> None:
         service = self._service
         host = service.host
-        is_taken = reply is not None and run == service.peers.incarnation and self.seat.receive(reply, monotonic())
+        is_taken = reply is not None and run == service.peers.incarnation and self.state.receive(reply, monotonic())
         self._is_asking = False
         self.changed()
         if is_taken:
@@ -203,9 +203,9 @@ class Line(Generic[S]):
             self._must_ask = True  # the reply may have carried notices
             self.retry = host.loop.call_later(RETRY, self.resume)
             if error is not None and not isinstance(error, CallError):
-                service.fail(self.seat, error)
+                service.fail(self.state, error)
             elif host.is_leaving and self.owner is None:
-                service.fail(self.seat, service.stopped(f"node {host.node_id} is the last to leave its cluster"))
+                service.fail(self.state, service.stopped(f"node {host.node_id} is the last to leave its cluster"))
 
     @property
     def owner(self) -> str | None:
@@ -220,59 +220,59 @@ class OwnedService(Service, Generic[S]):
     owner_class: ClassVar[str]
     """The wire name of its subclass of `Owner`."""
 
-    def __init__(self, shared: Shared, seat: Callable[[], S]) -> None:
-        """Start with no lines. `seat` creates the state for one shard."""
+    def __init__(self, shared: Shared, state: Callable[[], S]) -> None:
+        """Start with no links. `state` creates the state for one shard."""
         super().__init__(shared)
         self.peers = shared.system.peers
         self.owners: dict[int, Owner[Any]] = {}
-        self.lines: dict[int, Line[S]] = {}
-        self._seat = seat
+        self.links: dict[int, OwnerLink[S]] = {}
+        self._new_state = state
         self.verbs = {"roll_call": self._roll_call, "notify": self._notify}
 
-    def line(self, shard: int) -> Line[S]:
-        """Return the line to the owner of a shard."""
-        line = self.lines.get(shard)
-        if line is None:
-            line = self.lines[shard] = Line(self, shard, self._seat())
-        return line
+    def link(self, shard: int) -> OwnerLink[S]:
+        """Return the link to the owner of a shard."""
+        link = self.links.get(shard)
+        if link is None:
+            link = self.links[shard] = OwnerLink(self, shard, self._new_state())
+        return link
 
     async def _roll_call(self, run: int, shard: int, epoch: int) -> list[Any] | None:
-        return self.line(shard).seat.answer(epoch, monotonic()) if run == self.peers.incarnation else None
+        return self.link(shard).state.answer(epoch, monotonic()) if run == self.peers.incarnation else None
 
     async def _notify(self, run: int, shard: int, packet: list[Any]) -> list[Any] | None:
-        line = self.line(shard)
-        seat = line.seat
-        if run != self.peers.incarnation or not seat.receive(packet, monotonic()):
+        link = self.link(shard)
+        state = link.state
+        if run != self.peers.incarnation or not state.receive(packet, monotonic()):
             return None
-        line.changed()
+        link.changed()
         # A leaving node retires its owners, and an immediate ask would keep activating them again.
-        if line.retry is not None and not self.host.is_leaving:
-            self.host.loop.call_soon(line.resume)
-        return seat.channel.packet(seat.epoch)  # carries the requests that the notices have caused
+        if link.retry is not None and not self.host.is_leaving:
+            self.host.loop.call_soon(link.resume)
+        return state.channel.packet(state.epoch)  # carries the requests that the notices have caused
 
     def view_changed(self, view: View) -> None:
         """Pass the view to the owners here, and activate the new owners of the shards in use."""
         for owner in list(self.owners.values()):
             owner._follow_view()
-        for line in list(self.lines.values()):
-            if line.seat.is_in_use:
-                line.contact()
+        for link in list(self.links.values()):
+            if link.state.is_in_use:
+                link.contact()
 
     def fenced(self) -> None:
-        """Reset the seats."""
-        for line in self.lines.values():
-            line.seat.fenced()
+        """Reset this member's state in every shard."""
+        for link in self.links.values():
+            link.state.fenced()
 
     def stop(self, why: str) -> None:
         """Fail the waiting callers."""
-        for line in self.lines.values():
-            self.fail(line.seat, self.stopped(why))
-            line.changed()
+        for link in self.links.values():
+            self.fail(link.state, self.stopped(why))
+            link.changed()
 
     def stopped(self, why: str) -> NodeStopped:
         """Return the error for callers of a node that stops."""
         return NodeStopped(why, certainty=NOT_SENT, node=self.host.node_id)
 
-    def fail(self, seat: S, error: BaseException) -> None:
-        """Raise `error` in the callers that wait for the seat's owner."""
+    def fail(self, state: S, error: BaseException) -> None:
+        """Raise `error` in the callers that wait for the owner of `state`'s shard."""
         raise NotImplementedError

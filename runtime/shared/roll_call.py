@@ -7,7 +7,7 @@ have answered. A member that has answered ignores owners of lower epochs.
 After that, members send *requests* and the owner sends *notices*. Both are numbered and repeated until acknowledged, so
 each is applied once and in order. A report replaces all requests made before it.
 
-`Rules` and `Seat` are subclassed for locks, limiters and topics. `owner` moves the messages.
+`Rules` and `MemberState` are subclassed for locks, limiters and topics. `owner` moves the messages.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Rules(ABC):
         self.channels: dict[str, Channel] = {}
         """The members that have answered."""
         self.notified: dict[str, None] = {}
-        """The members that have new notices. Whoever sends them clears this."""
+        """The members that have new notices. The code that sends the notices clears this."""
         self.deadline = math.inf
         """When `tick` is due."""
         self._members: Mapping[str, int] = {}
@@ -92,7 +92,7 @@ class Rules(ABC):
         self._open_if_complete(now)
 
     def answered(self, node: str, run: int, answer: list[Any], now: float) -> None:
-        """Take the result of a member's `Seat.answer`."""
+        """Take the result of a member's `MemberState.answer`."""
         if self._members.get(node) == run and node not in self.channels:
             position, report = answer
             self.channels[node] = Channel(position)
@@ -141,7 +141,7 @@ class Rules(ABC):
         """Forget members that the view no longer has."""
 
 
-class Seat(ABC):
+class MemberState(ABC):
     """A member's side of the protocol with one owner. `now` is the member's monotonic time."""
 
     def __init__(self) -> None:

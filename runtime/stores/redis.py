@@ -358,7 +358,7 @@ class RedisStore:
         if word == scripts.OTHER:
             raise replaced_error(self.name, rest, self._id)
         if word == scripts.OLDER:
-            self._rollback = f"it has counted {rest} claims and writes, and had acknowledged {self._seen}"
+            self._rollback = f"the server has counted {rest} claims and writes, and had acknowledged {self._seen}"
             error = rolled_back_error(self.name, self._rollback)
             self._log.error(error.args[0])
             raise error

@@ -39,7 +39,7 @@ SETTINGS = (*_SAFE, *_SAFE_DEFAULTS, "maxmemory")
 
 _ADVICE = (
     (("OOM", "maxmemory"), "the server's memory is full: raise its maxmemory"),
-    (("READONLY", "read only replica"), "it is a read-only replica: let the address lead to its master"),
+    (("READONLY", "read only replica"), "the server is a read-only replica: let the address lead to its master"),
     (
         ("NOPERM", "no permissions", "permission", "can't run this command"),
         "give the user of the address all commands but the administrative ones, on all keys that begin with ringcast: "

@@ -168,7 +168,7 @@ class WatchHandover:
         if record is not None and record.run == (run[0], run[1]):
             del self._kept[watch_id]
 
-    async def _hand_on(self, record: WatchRecord, runs: set[Identity]) -> None:
+    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity]) -> None:
         """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
         kinds = self._host.kinds
         parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since, None
@@ -215,4 +215,4 @@ class WatchHandover:
         for record in self._kept.values():
             if record.run not in runs and record.id not in self._handing:
                 self._handing.add(record.id)
-                self._host.background(self._hand_on(record, runs))
+                self._host.background(self._hand_to_owner(record, runs))

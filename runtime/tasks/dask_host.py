@@ -136,7 +136,7 @@ class DaskHost:
     def _on_start(self, owner: str, number: int, *request: Any) -> None:
         report = partial(self._channels.send, owner, "dask_state", number)
         if not self._roster.pickles_with(owner):
-            report("ended", "it runs no code of other nodes")
+            report("ended", "the node runs no code of other nodes")
             return
 
         def on_done(task: asyncio.Task[None]) -> None:

@@ -61,7 +61,7 @@ class TaskOptions(NamedTuple):
 
 @dataclass(slots=True)
 class Failed:
-    """The outcome of a task that has failed for good."""
+    """The outcome of a task that has failed and will not be retried."""
 
     error: BaseException
 

@@ -50,7 +50,7 @@ class ProcessWorker:
         self._writer.write(framed(setup))
         ready = await self._receive()
         if isinstance(ready, Death):
-            raise ChildProcessError(f"it {ready.how}")
+            raise ChildProcessError(f"the worker process {ready.how}")
         self._pid = ready
 
     @property

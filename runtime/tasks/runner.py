@@ -237,7 +237,7 @@ class Runner:
     async def _died(self, run: Run, position: int, how: str) -> None:
         if run.killed_for is None:
             self.workers_lost += 1
-            self._host.log.warning("a worker was lost", function=run.order.name, reason=f"it {how}")
+            self._host.log.warning("a worker was lost", function=run.order.name, reason=f"the worker {how}")
         if run.is_late:
             await self._report(run, self._timed_out(run))
         elif run.killed_for is not None or position < run.done:  # no task is to blame

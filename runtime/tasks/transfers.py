@@ -21,7 +21,7 @@ from .roster import Roster
 if TYPE_CHECKING:
     from ..activation.host import Host
 
-_RELEASED = "it was released, because its original handle was collected or its submitter was lost"
+_RELEASED = "the value was released, because its original handle was collected or its submitter was lost"
 _LOST = "that node has left the cluster or was lost"
 
 
@@ -73,7 +73,7 @@ class Transfers:
         elif holder not in self._channels.open:
             why = _RELEASED if holder == self._roster.me else _LOST
         elif not self._roster.pickles_with(holder):
-            why = f"it is a pickle, which that node and node {self._roster.me} do not exchange"
+            why = f"the value is a pickle, which that node and node {self._roster.me} do not exchange"
         else:
             self._fetches[handle] = self._host.loop.create_future()
             self._depends_on[handle] = holder

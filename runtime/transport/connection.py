@@ -141,7 +141,7 @@ class Connection(asyncio.Protocol):
             if not self._drained.done():
                 self._drained.set_result(None)
             self._drained = None
-        self.go_on()
+        self.send_pieces()
 
     async def drained(self) -> None:
         """Wait until the write buffer has room."""
@@ -154,7 +154,7 @@ class Connection(asyncio.Protocol):
         """Deliver complete batches and collect pieces. Malformed data aborts the connection."""
         link = self.link
         if link is not None:
-            link.hears()
+            link.begin_read()
         try:
             size = len(data) - 4
             unpacker = self.small_unpacker
@@ -181,7 +181,7 @@ class Connection(asyncio.Protocol):
         ) as error:
             self.abort(f"no frame could be decoded from the peer's data: {error!r:.1000}")
             if link is not None:
-                link.heard()
+                link.end_read()
             return
         if self._buffer is not None or self._piece_left or self._incoming:  # inlined `is_mid_message`
             self._liveness.expect_more(self)
@@ -191,7 +191,7 @@ class Connection(asyncio.Protocol):
             taken, self._to_acknowledge = self._to_acknowledge, 0
             self.link.send_control([ACK, taken])
         if link is not None:
-            link.heard()
+            link.end_read()
 
     def _parse(self, data: bytes | memoryview) -> None:
         buffer = self._buffer
@@ -412,7 +412,7 @@ class Connection(asyncio.Protocol):
             return
         pieces = deque(part.cast("B") for part in parts if part.nbytes)
         self._sender.add(LargeOutgoing(number, pieces, size, is_answer, may_be_held, announce, sent, effect, size))
-        self.go_on()
+        self.send_pieces()
 
     def drop_effects(self) -> None:
         """Drop the large messages produced by turns, because the lease is lost.
@@ -428,7 +428,7 @@ class Connection(asyncio.Protocol):
             one.sent()
 
     def _may_write(self) -> bool:
-        """Return whether the lease allows sending. If not, the link calls `go_on` or `drop_effects` later."""
+        """Return whether the lease allows sending. If not, the link calls `send_pieces` or `drop_effects` later."""
         return self.link is None or self.link.may_write()
 
     def acknowledged(self, count: int) -> None:
@@ -438,9 +438,9 @@ class Connection(asyncio.Protocol):
             CodecError: If fewer bytes were unacknowledged.
         """
         self._sender.acknowledge(count, monotonic())
-        self.go_on()
+        self.send_pieces()
 
-    def go_on(self) -> None:
+    def send_pieces(self) -> None:
         """Fill the window with pieces of the large messages, round-robin, in a single write."""
         if not (self._outgoing or self._sender.queued) or not self._may_write() or self.transport is None:
             return

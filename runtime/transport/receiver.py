@@ -28,10 +28,10 @@ class Receiver(Protocol):
         """How long the peer may be too busy to read."""
         ...
 
-    def hears(self) -> None:
+    def begin_read(self) -> None:
         """Mark the start of a read."""
 
-    def heard(self) -> None:
+    def end_read(self) -> None:
         """Mark the end of a read."""
 
     def receive(self, frames: Iterable[list[Any]]) -> None:

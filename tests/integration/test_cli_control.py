@@ -181,9 +181,9 @@ async def test_hostile_bytes_instead_of_tls_are_counted_and_fill_no_log(
 @pytest.mark.parametrize(
     ("key", "cluster", "age", "said"),
     [
-        (new_key(1), None, 0.0, "it has another secret, or none of this cluster"),
+        (new_key(1), None, 0.0, "the peer has another secret, or none of this cluster"),
         (KEY, "elsewhere", 0.0, "and this is cluster 'elsewhere'"),
-        (KEY, None, 7 * 86400.0, "it refuses this side's certificate, which has expired there"),
+        (KEY, None, 7 * 86400.0, "the peer refuses this side's certificate, which has expired there"),
     ],
 )
 async def test_who_may_not_ask_is_told_why(

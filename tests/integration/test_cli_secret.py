@@ -169,7 +169,7 @@ async def test_a_secret_that_stands_in_the_environment_serves_workers_too(shop: 
             assert document["nodes"][0]["secret"]["signs"] == Secret.parse(secret.encode(), "it").signing.id
         other, _, err = await shop.say("status", "--node", ready[0]["address"])
         assert other == 1
-        assert "it has another secret" in err
+        assert "the peer has another secret" in err
 
 
 async def test_nodes_with_an_authority_of_their_own_are_asked_with_its_certificates(shop: Shop) -> None:
@@ -186,7 +186,7 @@ async def test_nodes_with_an_authority_of_their_own_are_asked_with_its_certifica
                 pass
         assert one["node"].startswith("web.")
         code, _, err = await shop.say("status", "--secret", "secret", "--node", one["address"])
-        assert (code, "it has another secret, or none of this cluster" in err) == (1, True)
+        assert (code, "the peer has another secret, or none of this cluster" in err) == (1, True)
         code, out, err = await shop.say("secret", "rotate", *trusted, "--node", one["address"], "--all", "--json")
         assert (code, err) == (0, "")
     assert [json.loads(line)["step"] for line in out.splitlines()] == ["add", "promote", "drop"]

@@ -81,7 +81,7 @@ async def test_a_name_that_is_none(node: Node) -> None:
 
 async def test_another_secret_tells_who_it_says_it_is(node: Node) -> None:
     found = await failure(trust(node, OTHER), node.address)
-    assert "it has another secret, or none of this cluster" in found.found
+    assert "the peer has another secret, or none of this cluster" in found.found
     assert f"it says that it is node {node.id} of cluster '{node.cluster}', signed by key {OLD.id}" in found.found
     assert f"Here {OTHER.id} is accepted" in found.todo
 
@@ -100,7 +100,7 @@ async def test_a_key_that_the_node_does_not_know_yet(node: Node) -> None:
 @pytest.mark.parametrize(("ahead", "said"), [(-7 * DAY, "has expired there"), (7 * DAY, "clock may be ahead")])
 async def test_a_certificate_that_has_ended_or_not_begun(node: Node, ahead: float, said: str) -> None:
     found = await failure(trust(node, ahead=ahead), node.address)
-    assert "it refuses this side's certificate" in found.found
+    assert "the peer refuses this side's certificate" in found.found
     assert said in found.found
     assert "set the clocks" in found.todo
 
@@ -201,7 +201,7 @@ async def test_the_command_over_nodes_of_ours_and_of_others(shop: Shop) -> None:
     assert code == 1
     (problem,) = found["problem"]
     assert problem["about"] == f"node {stranger['address']}"
-    assert "it has another secret" in problem["found"]
+    assert "the peer has another secret" in problem["found"]
 
 
 async def test_the_command_where_nobody_is(shop: Shop) -> None:

@@ -362,7 +362,7 @@ async def test_a_seed_that_refuses_this_node_alone_is_named_too() -> None:
     async with started(one):
         trust = trust_of("two", "test", new, old)
         words = await refusal(Recorder("two", [Seeds([one.membership.address])], trust=trust))
-        for part in (one.membership.address, "it refuses this side's certificate", new.id, old.id):
+        for part in (one.membership.address, "the peer refuses this side's certificate", new.id, old.id):
             assert part in words
         await alive(one)
 

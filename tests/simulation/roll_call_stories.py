@@ -12,20 +12,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ringcast.runtime.shared.locks.limiter_rules import Allowance, LimiterRules, LimiterSeat
-from ringcast.runtime.shared.locks.lock_rules import LockRules, LockSeat, Ticket
-from ringcast.runtime.shared.roll_call import Rules, Seat
+from ringcast.runtime.shared.locks.limiter_rules import Allowance, LimiterRules, LimiterState
+from ringcast.runtime.shared.locks.lock_rules import LockRules, LockState, Ticket
+from ringcast.runtime.shared.roll_call import MemberState, Rules
 
 R = TypeVar("R", bound=Rules)
-S = TypeVar("S", bound=Seat)
+S = TypeVar("S", bound=MemberState)
 
 
 class World(ABC, Generic[R, S]):
-    def __init__(self, seed: int, rules: Callable[[int], R], seat: Callable[[], S]) -> None:
+    def __init__(self, seed: int, rules: Callable[[int], R], state: Callable[[], S]) -> None:
         self.rng = random.Random(seed)
-        self._rules, self._seat = rules, seat
+        self._rules, self._new_state = rules, state
         self.nodes = list("abcd"[: self.rng.randint(2, 4)])
-        self.seats = {node: seat() for node in self.nodes}
+        self.states = {node: state() for node in self.nodes}
         self.runs = dict.fromkeys(self.nodes, 1)
         self.rates = {node: self.rng.uniform(0.995, 1.005) for node in self.nodes}
         self.view, self.number = dict(self.runs), 1
@@ -71,9 +71,9 @@ class World(ABC, Generic[R, S]):
     def _rejoin(self, node: str, *, was_killed: bool) -> None:
         self.runs[node] = self.view[node] = self.runs[node] + 1
         if was_killed:
-            self.seats[node] = self._seat()
+            self.states[node] = self._new_state()
         else:
-            self.seats[node].fenced()
+            self.states[node].fenced()
 
     def act(self, home: str, rules: R, node: str) -> None:
         """Let an owner follow the view and the time, and send to one member."""
@@ -86,14 +86,14 @@ class World(ABC, Generic[R, S]):
             self.network.append(partial(self._arrive, home, rules, node, run, packet))
 
     def _arrive(self, home: str, rules: R, node: str, run: int, packet: list[Any] | None) -> None:
-        seat = self.seats[node]
+        state = self.states[node]
         if run != self.runs[node] or node in self.paused:
             return
         if packet is not None:
-            seat.receive(packet, self.clock(node))
-            reply = seat.channel.packet(seat.epoch)
+            state.receive(packet, self.clock(node))
+            reply = state.channel.packet(state.epoch)
             self.network.append(lambda: rules.receive(node, run, reply, self.clock(home)))
-        elif (answer := seat.answer(rules.epoch, self.clock(node))) is not None:
+        elif (answer := state.answer(rules.epoch, self.clock(node))) is not None:
             self.network.append(lambda: rules.answered(node, run, answer, self.clock(home)))
 
     def _step(self) -> None:
@@ -120,9 +120,9 @@ class World(ABC, Generic[R, S]):
             self._step()
 
 
-class LockWorld(World[LockRules, LockSeat]):
+class LockWorld(World[LockRules, LockState]):
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, LockRules, LockSeat)
+        super().__init__(seed, LockRules, LockState)
         self.places, self.has_store = self.rng.choice([1, 1, 2]), self.rng.random() < 0.5
         self.stored = 0
         self.inside: dict[Ticket, str] = {}
@@ -136,16 +136,16 @@ class LockWorld(World[LockRules, LockSeat]):
     def lose(self, node: str) -> None:
         for ticket in [ticket for ticket, holder in self.inside.items() if holder == node]:
             del self.inside[ticket]
-            self.seats[node].release(ticket)
+            self.states[node].release(ticket)
 
     def work(self, node: str) -> None:
-        seat = self.seats[node]
-        if len(seat.tickets) < 2:
-            seat.take("x", self.places, self.has_store, self.rng.random() < 0.1, lambda: None)
-        for ticket in list(seat.tickets.values()):
+        state = self.states[node]
+        if len(state.tickets) < 2:
+            state.take("x", self.places, self.has_store, self.rng.random() < 0.1, lambda: None)
+        for ticket in list(state.tickets.values()):
             if ticket.is_refused or self.rng.random() < (0.2 if ticket in self.inside else 0.01):
                 self.inside.pop(ticket, None)
-                seat.release(ticket)
+                state.release(ticket)
             elif ticket.fence and ticket not in self.inside:
                 self.inside[ticket] = node
                 assert len(self.inside) <= self.places, "blocks overlap"
@@ -154,21 +154,21 @@ class LockWorld(World[LockRules, LockSeat]):
                 self.entries.append(ticket.fence)
 
 
-class LimiterWorld(World[LimiterRules, LimiterSeat]):
+class LimiterWorld(World[LimiterRules, LimiterState]):
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, LimiterRules, LimiterSeat)
+        super().__init__(seed, LimiterRules, LimiterState)
         self.limit, self.period = self.rng.choice([(2, 1.0), (5, 3.0), (20, 4.0), (3, 12.0), (20, 30.0)])
 
     def may_lose(self, node: str) -> bool:
         return node != "a"  # the count is kept in memory, so some member has to survive
 
     def work(self, node: str) -> None:
-        seat = self.seats[node]
-        allowance = seat.allowances.setdefault("x", Allowance(lambda: None))
+        state = self.states[node]
+        allowance = state.allowances.setdefault("x", Allowance(lambda: None))
         if self.rng.random() < 0.1:
-            seat.give_back("x")
+            state.give_back("x")
         elif not allowance.left:
-            seat.want("x", self.limit, self.period, 2)
+            state.want("x", self.limit, self.period, 2)
         else:
             allowance.left -= 1
             assert len(self.entries) < self.limit or self.now - self.entries[-self.limit] >= self.period, "over limit"

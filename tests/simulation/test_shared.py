@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringcast.runtime.shared.locks import lock_rules
-from ringcast.runtime.shared.locks.limiter_rules import LimiterSeat
+from ringcast.runtime.shared.locks.limiter_rules import LimiterState
 from ringcast.runtime.shared.locks.locks import Hold
 from ringcast.runtime.simulation import Simulation
 
@@ -37,15 +37,15 @@ def test_the_cores(tell: Callable[[int], None], count: int) -> None:
 
 def test_fences_keep_growing_when_the_count_of_a_claim_runs_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock_rules, "COUNT_BITS", 2)
-    rules, seat, fences = lock_rules.LockRules(1 << 32), lock_rules.LockSeat(), list[int]()
+    rules, state, fences = lock_rules.LockRules(1 << 32), lock_rules.LockState(), list[int]()
     rules.set_members({"a": 1}, 0.0)
-    rules.answered("a", 1, seat.answer(rules.epoch, 0.0) or [], 0.0)
+    rules.answered("a", 1, state.answer(rules.epoch, 0.0) or [], 0.0)
     for _ in range(5):
-        ticket = seat.take("x", 1, False, False, lambda: None)
-        rules.receive("a", 1, seat.channel.packet(seat.epoch), 0.0)
-        seat.receive(rules.channels["a"].packet(rules.epoch), 0.0)
+        ticket = state.take("x", 1, False, False, lambda: None)
+        rules.receive("a", 1, state.channel.packet(state.epoch), 0.0)
+        state.receive(rules.channels["a"].packet(rules.epoch), 0.0)
         fences.append(ticket.fence)
-        seat.release(ticket)
+        state.release(ticket)
     assert fences == [0b101, 0b110, 0b111, 0b1001, 0b1010]
 
 
@@ -57,9 +57,9 @@ def test_real_nodes() -> None:
 @pytest.mark.parametrize(
     ("tell", "cls", "method", "result", "found"),
     [
-        (tell_locks, lock_rules.LockSeat, "_report", (0, ()), "overlap"),
+        (tell_locks, lock_rules.LockState, "_report", (0, ()), "overlap"),
         pytest.param(
-            tell_limiters, LimiterSeat, "_report", (dict[str, int](), ()), "over limit", marks=pytest.mark.slow
+            tell_limiters, LimiterState, "_report", (dict[str, int](), ()), "over limit", marks=pytest.mark.slow
         ),
         pytest.param(on_nodes, Hold, "lose", None, "overlap", marks=pytest.mark.slow),
     ],

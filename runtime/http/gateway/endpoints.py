@@ -83,7 +83,7 @@ class Endpoint:
         """Return the actor's key from its place in the path, or raise a 422 `Problem`."""
         try:
             if len(text.encode()) > KEY_MAX:
-                raise ValueError(f"it has more than {KEY_MAX} bytes")
+                raise ValueError(f"the key has more than {KEY_MAX} bytes")
             key = plain_key(self.key.validate_json(text) if self.has_json_key else self.key.validate_python(text))
             check_key(key)
         except ValidationError as error:

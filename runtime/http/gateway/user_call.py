@@ -46,7 +46,7 @@ class UserCall(Call):
         self.fail(error_from_wire(wire, self._codec))
 
     def fail(self, error: BaseException) -> None:
-        """Fail the call, and wake whoever waits for its acceptance or its items."""
+        """Fail the call, and wake the tasks that wait for its acceptance or its items."""
         super().fail(error)
         self._settle()
         if self.stream is not None:

@@ -23,7 +23,7 @@ SWEEP = 60.0
 
 
 class _Memory:
-    """What one node has of one cache."""
+    """One node's share of one cache."""
 
     def __init__(self) -> None:
         self.keys: defaultdict[int, dict[str, None]] = defaultdict(dict)

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, MemberState, Rules
 
 DRIFT = 1.01
 """The factor by which periods are stretched, because clock rates may differ by half a percent each way."""
@@ -232,7 +232,7 @@ class Allowance:
         self.is_full = False
 
 
-class LimiterSeat(Seat):
+class LimiterState(MemberState):
     """A member's state machine, which requests shares and reports their use."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from ringcast.clock import monotonic
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, shard_of
 from ..shared import Shared
-from .limiter_rules import Allowance, LimiterRules, LimiterSeat
+from .limiter_rules import Allowance, LimiterRules, LimiterState
 
 HOLD, HOLD_SECONDS_MAX = 0.02, 0.1
 """A node returns the rest of a share after this fraction of the period, and after these seconds at the latest."""
@@ -26,14 +26,14 @@ class LimiterOwner(Owner[LimiterRules], name="ringcast:Limiters"):
         super().__init__(Limiters, LimiterRules)
 
 
-class Entrance:
+class WaitQueue:
     """The tasks of one node that wait for one limiter."""
 
     def __init__(self, limiters: Limiters, name: str) -> None:
-        """Register with the node's seat."""
+        """Register with the node's `LimiterState`."""
         self._limiters, self._name = limiters, name
-        self.line = limiters.line(shard_of(name))
-        self.allowance = self.line.seat.allowances[name] = Allowance(self._answered)
+        self.link = limiters.link(shard_of(name))
+        self.allowance = self.link.state.allowances[name] = Allowance(self._answered)
         self.limit, self.period = 1, 1.0
         self.waiters: OrderedDict[Signal, None] = OrderedDict()
         self._trying_once: dict[Signal, None] = {}
@@ -50,8 +50,8 @@ class Entrance:
             while me not in self._errors:
                 is_first = next(iter(self.waiters)) is me
                 if is_first and not allowance.left:
-                    self.line.seat.want(self._name, self.limit, self.period, len(self.waiters))
-                    self.line.flush()
+                    self.link.state.want(self._name, self.limit, self.period, len(self.waiters))
+                    self.link.flush()
                 if is_first and allowance.left and self._limiters.host.gate.is_open:
                     allowance.left -= 1
                     return True
@@ -96,12 +96,12 @@ class Entrance:
         if self.waiters:
             self._hold()
             return
-        self.line.seat.give_back(self._name)
-        del self.line.seat.allowances[self._name], self._limiters.entrances[self._name]
-        self.line.flush()
+        self.link.state.give_back(self._name)
+        del self.link.state.allowances[self._name], self._limiters.queues[self._name]
+        self.link.flush()
 
 
-class Limiters(OwnedService[LimiterSeat]):
+class Limiters(OwnedService[LimiterState]):
     """The limiters that one node uses."""
 
     name = "limiters"
@@ -109,19 +109,19 @@ class Limiters(OwnedService[LimiterSeat]):
 
     def __init__(self, shared: Shared) -> None:
         """Start with no limiters."""
-        super().__init__(shared, LimiterSeat)
-        self.entrances: dict[str, Entrance] = {}
+        super().__init__(shared, LimiterState)
+        self.queues: dict[str, WaitQueue] = {}
 
-    def fail(self, seat: LimiterSeat, error: BaseException) -> None:
-        """Fail the tasks that wait for the seat's limiters."""
-        for name in seat.allowances:
-            self.entrances[name].fail(error)
+    def fail(self, state: LimiterState, error: BaseException) -> None:
+        """Fail the tasks that wait for the limiters in `state`."""
+        for name in state.allowances:
+            self.queues[name].fail(error)
 
     def snapshot(self) -> list[dict[str, Any]]:
         """Return the limiters that tasks of this node are entering."""
         return [
-            {"name": name, "limit": e.limit, "period": e.period, "waiting": len(e.waiters), "owner": e.line.owner}
-            for name, e in self.entrances.items()
+            {"name": name, "limit": e.limit, "period": e.period, "waiting": len(e.waiters), "owner": e.link.owner}
+            for name, e in self.queues.items()
         ]
 
 
@@ -141,15 +141,15 @@ class Limiter:
         """Wait for an entry."""
         self._shared.require_member(self._what)
         limiters, timeout = self._shared.service(Limiters), self._timeout
-        entrance = limiters.entrances.get(self._name)
-        if entrance is None:
-            entrance = limiters.entrances[self._name] = Entrance(limiters, self._name)
-        if (entrance.limit, entrance.period) != (self._limit, self._period):
-            entrance.limit, entrance.period = self._limit, self._period
-            entrance.line.seat.set_rate(self._name, self._limit, self._period)
-            entrance.line.flush()
+        queue = limiters.queues.get(self._name)
+        if queue is None:
+            queue = limiters.queues[self._name] = WaitQueue(limiters, self._name)
+        if (queue.limit, queue.period) != (self._limit, self._period):
+            queue.limit, queue.period = self._limit, self._period
+            queue.link.state.set_rate(self._name, self._limit, self._period)
+            queue.link.flush()
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
-        if not await entrance.enter(end, timeout == 0):
+        if not await queue.enter(end, timeout == 0):
             raise TimeoutError(f"{self._what} had no entry free within {timeout} s")
 
     async def __aexit__(self, *error: object) -> None:

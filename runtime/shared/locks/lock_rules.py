@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
-from ..roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, MemberState, Rules
 
 COUNT_BITS = 32
 
@@ -176,7 +176,7 @@ class Ticket:
         self.on_decided()
 
 
-class LockSeat(Seat):
+class LockState(MemberState):
     """A member's state machine, which tracks the member's waiting and granted tickets."""
 
     def __init__(self) -> None:

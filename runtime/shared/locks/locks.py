@@ -17,9 +17,9 @@ from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, Sto
 from ....actors.durable import DurableActor
 from ....discovery.partitions.groups import SHARED, WITH_STORE
 from ...flow.wakeup import Signal
-from ..owner import RETRY, Line, OwnedService, Owner, shard_of
+from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
 from ..shared import Shared
-from .lock_rules import LockRules, LockSeat, Ticket
+from .lock_rules import LockRules, LockState, Ticket
 
 if TYPE_CHECKING:
     from ....discovery.member import View
@@ -72,11 +72,11 @@ class LockOwner(Owner[LockRules], name="ringcast:Locks"):
 class Hold:
     """A place that a task holds."""
 
-    __slots__ = ("_cancelling", "_line", "_locks", "_task", "_ticket", "why_lost")
+    __slots__ = ("_cancelling", "_link", "_locks", "_task", "_ticket", "why_lost")
 
-    def __init__(self, locks: Locks, line: Line[LockSeat], ticket: Ticket, task: asyncio.Task[Any]) -> None:
+    def __init__(self, locks: Locks, link: OwnerLink[LockState], ticket: Ticket, task: asyncio.Task[Any]) -> None:
         """Tie a granted ticket to its task and to the node's lease."""
-        self._locks, self._line, self._ticket, self._task = locks, line, ticket, task
+        self._locks, self._link, self._ticket, self._task = locks, link, ticket, task
         self._cancelling: int | None = None
         self.why_lost: str | None = None
         locks.holds.setdefault((task, ticket.request[1]), []).append(self)
@@ -99,13 +99,13 @@ class Hold:
             holds[key].remove(self)
             if not holds[key]:
                 del holds[key]
-            self._line.seat.release(self._ticket)
-            self._line.flush()
+            self._link.state.release(self._ticket)
+            self._link.flush()
             self._locks.released()
 
     async def end(self, what: str, error: BaseException | None) -> None:
         """Release the place after a block that ended with `error`, and raise `LockLost` if it was lost before."""
-        line, host = self._line, self._locks.host
+        link, host = self._link, self._locks.host
         self._task.remove_done_callback(self._task_ended)
         self._release()
         is_cancelled_by_loss = self._cancelling is not None and self._task.uncancel() <= self._cancelling
@@ -116,17 +116,17 @@ class Hold:
                     f"now; enter it again to continue"
                 ) from error
         elif error is None or isinstance(error, Exception):
-            # Wait until the owner knows, so that whoever hears from this task next finds the lock free.
-            channel = line.seat.channel
+            # Wait until the owner knows, so that the receiver of this task's next message finds the lock free.
+            channel = link.state.channel
             end = channel.end
-            while channel.first < end and line.retry is None and host.ended is None:
-                await line.changed.wait()
+            while channel.first < end and link.retry is None and host.ended is None:
+                await link.changed.wait()
 
 
 _NO_LEASE = "the node's lease has ended, because it was frozen or cut off from the majority"
 
 
-class Locks(OwnedService[LockSeat]):
+class Locks(OwnedService[LockState]):
     """The locks that one node holds or awaits."""
 
     name = "locks"
@@ -134,7 +134,7 @@ class Locks(OwnedService[LockSeat]):
 
     def __init__(self, shared: Shared) -> None:
         """Start with no locks."""
-        super().__init__(shared, LockSeat)
+        super().__init__(shared, LockState)
         self.holds: dict[tuple[asyncio.Task[Any], str], list[Hold]] = {}
         self.released = Signal()
         self.closed: str | None = None
@@ -184,17 +184,17 @@ class Locks(OwnedService[LockSeat]):
         self._lose_all(why)
         super().stop(why)
 
-    def fail(self, seat: LockSeat, error: BaseException) -> None:
+    def fail(self, state: LockState, error: BaseException) -> None:
         """Refuse the tickets. This does not affect tasks that have entered."""
-        for ticket in seat.tickets.values():
+        for ticket in state.tickets.values():
             ticket.refuse(error)
 
     def snapshot(self) -> list[dict[str, Any]]:
         """Return the locks and semaphores that tasks of this node hold or await."""
         rows: dict[str, dict[str, Any]] = {}
-        for line in self.lines.values():
-            common = {"owner": line.owner, "held": 0, "waiting": 0}
-            for ticket in line.seat.tickets.values():
+        for link in self.links.values():
+            common = {"owner": link.owner, "held": 0, "waiting": 0}
+            for ticket in link.state.tickets.values():
                 _, key, places, *_ = ticket.request
                 kind, _, name = key.partition(" ")
                 row = rows.setdefault(key, {"name": name, "kind": kind, "places": places, **common})
@@ -224,22 +224,22 @@ class Semaphore:
             raise locks.stopped(f"{self._what}: {locks.closed}")
         if len(locks.holds.get((task, self._key), ())) >= self._places:
             raise RuntimeError(f"this task already holds {self._what}, and would wait for itself: it is not reentrant")
-        line, decided, timeout = locks.line(self._shard), Signal(), self._timeout
+        link, decided, timeout = locks.link(self._shard), Signal(), self._timeout
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
-        ticket = line.seat.take(self._key, self._places, self._is_durable or locks.has_store, timeout == 0, decided)
+        ticket = link.state.take(self._key, self._places, self._is_durable or locks.has_store, timeout == 0, decided)
         try:
-            line.flush()
+            link.flush()
             while ticket.is_refused or not (ticket.fence and locks.host.gate.is_open):
                 if ticket.is_refused or monotonic() >= end:
                     raise ticket.error or TimeoutError(
-                        f"{self._what} was not free within {timeout} s; its owner is node {line.owner}"
+                        f"{self._what} was not free within {timeout} s; its owner is node {link.owner}"
                     )
                 await decided.wait(min(end, monotonic() + RETRY) if ticket.fence else end)
         except BaseException:
-            line.seat.release(ticket)
-            line.flush()
+            link.state.release(ticket)
+            link.flush()
             raise
-        self._holds.setdefault(task, []).append(Hold(locks, line, ticket, task))
+        self._holds.setdefault(task, []).append(Hold(locks, link, ticket, task))
         return ticket.fence
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

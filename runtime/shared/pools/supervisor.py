@@ -42,7 +42,7 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         self._least, self._most, self._is_round_robin = least, most, is_round_robin
         self._size = self._announced = least
         self._actors: dict[int, ActorRef] = {}
-        """Those from `_size` on get no new calls, and are stopped when they have answered the rest."""
+        """Actors by index. From `_size` on they get no new calls, and stop after their pending ones."""
         self._crowded = self._spare = 0
         """The surveys in a row that found calls waiting for all actors, and those that found an idle one."""
 

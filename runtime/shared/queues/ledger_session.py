@@ -165,7 +165,7 @@ class Session:
             self._fail_puts(error, [number for number, put in self._puts.items() if put.doubts])
 
     def abort(self, error: Exception) -> None:
-        """Raise `error` in all who wait to put or take."""
+        """Raise `error` in all tasks that wait to put or take."""
         self._fail_puts(error, list(self._puts))
         takers, self._takers = self._takers, {}
         for taker in itertools.chain(*takers.values()):

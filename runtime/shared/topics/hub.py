@@ -23,11 +23,11 @@ class Hub:
     def __init__(self) -> None:
         """Start with no inboxes."""
         self.inboxes: dict[BufferedInbox[Any], None] = {}
-        """Those whose subscription is confirmed."""
+        """The inboxes whose subscription is confirmed."""
         self.entered = 0
         """The number of inboxes, confirmed or not."""
         self.blocking: dict[BufferedInbox[Any], None] = {}
-        """Those that make publishers wait, confirmed or not."""
+        """The inboxes that make publishers wait, confirmed or not."""
         self.window = self.requested = self.confirmed = 0
         self.positions: dict[str, int] = {}
         """The number of the next message of each stream."""

@@ -102,7 +102,7 @@ class Publisher:
         self.may_wait = True
         """Whether `blocked_until` has to be consulted before each message."""
         self.burst_bytes = 0
-        """What was published since a publishing task last yielded to the event loop."""
+        """Bytes published since a publishing task last yielded to the event loop."""
         self.error: BaseException | None = None
         """Why no copy of the subscribers will come."""
         self.changed = Signal()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from ..roll_call import Entry, Rules, Seat
+from ..roll_call import Entry, MemberState, Rules
 
 
 class Listing:
@@ -108,13 +108,13 @@ class Subscribing(Protocol):
     window: int
     """The messages that a publisher may have under way before it waits, or 0 if it never has to wait."""
     requested: int
-    """The number of the latest request. The seat sets it."""
+    """The number of the latest request. `TopicState` sets it."""
 
     def confirm(self, number: int, positions: dict[str, int]) -> None:
         """Note that all publishers know the request `number`."""
 
 
-class TopicSeat(Seat):
+class TopicState(MemberState):
     """A member's state machine, which registers the member as a publisher or subscriber."""
 
     def __init__(self) -> None:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class Terms(NamedTuple):
-    """What is needed to subscribe again. It is stored as JSON, so fields may only be added, with defaults."""
+    """The settings needed to subscribe again. They are stored as JSON, so fields may only be added, with defaults."""
 
     topic: str
     method: str

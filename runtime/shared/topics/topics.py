@@ -20,7 +20,7 @@ from ..owner import OwnedService, Owner, shard_of
 from ..shared import Shared
 from .hub import Hub
 from .publisher import BATCH_BYTES, Publisher
-from .rules import TopicRules, TopicSeat
+from .rules import TopicRules, TopicState
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ class TopicOwner(Owner[TopicRules], name="ringcast:Topics"):
         super().__init__(Topics, TopicRules)
 
 
-class Topics(OwnedService[TopicSeat]):
+class Topics(OwnedService[TopicState]):
     """The topics to which one node publishes or subscribes."""
 
     name = "topics"
@@ -47,7 +47,7 @@ class Topics(OwnedService[TopicSeat]):
 
     def __init__(self, shared: Shared) -> None:
         """Start with no topics."""
-        super().__init__(shared, TopicSeat)
+        super().__init__(shared, TopicState)
         self.publishers: dict[str, Publisher] = {}
         self.hubs: dict[str, Hub] = {}
         self._streams = 0
@@ -107,15 +107,15 @@ class Topics(OwnedService[TopicSeat]):
 
     def _unanswered(self, name: str) -> CallTimeout:
         what = f"topic {name!r}: its owner, or a member that the owner waits for, has not answered in time; try again"
-        return CallTimeout(what, certainty=NOT_SENT, node=self.line(shard_of(name)).owner)
+        return CallTimeout(what, certainty=NOT_SENT, node=self.link(shard_of(name)).owner)
 
     def _begin_stream(self, name: str) -> Publisher:
         self._streams += 1
         stream = f"{self.host.node_id}/{self.peers.incarnation:x}/{self._streams}"
         publisher = self.publishers[name] = Publisher(self.host, name, stream, self._send_batch)
-        line = self.line(shard_of(name))
-        line.seat.publish(name, publisher)
-        line.flush()
+        link = self.link(shard_of(name))
+        link.state.publish(name, publisher)
+        link.flush()
         self.host.background(self._retire_when_idle(publisher))
         return publisher
 
@@ -129,9 +129,9 @@ class Topics(OwnedService[TopicSeat]):
             await asyncio.sleep(IDLE)
         del self.publishers[publisher.name]
         publisher.set_subscribers({})
-        line = self.line(shard_of(publisher.name))
-        line.seat.retire(publisher.name)
-        line.flush()
+        link = self.link(shard_of(publisher.name))
+        link.state.retire(publisher.name)
+        link.flush()
 
     # ---- subscribing -----------------------------------------------------------------------------
 
@@ -170,15 +170,15 @@ class Topics(OwnedService[TopicSeat]):
         self._announce(name, hub, is_forced=False)
 
     def _announce(self, name: str, hub: Hub, *, is_forced: bool) -> None:
-        line = self.line(shard_of(name))
+        link = self.link(shard_of(name))
         window = min((min(inbox.buffer, 1 << 32) for inbox in hub.blocking), default=0)
         if not hub.entered:
             del self.hubs[name]
-            line.seat.unsubscribe(name)
+            link.state.unsubscribe(name)
         elif is_forced or window != hub.window:
             hub.window = window
-            line.seat.subscribe(name, hub)
-        line.flush()
+            link.state.subscribe(name, hub)
+        link.flush()
 
     # ---- the node --------------------------------------------------------------------------------
 
@@ -203,13 +203,13 @@ class Topics(OwnedService[TopicSeat]):
             for inbox in list(hub.inboxes):
                 inbox.end()
 
-    def fail(self, seat: TopicSeat, error: BaseException) -> None:
+    def fail(self, state: TopicState, error: BaseException) -> None:
         """Fail the publishers that have no copy of the subscribers, and the unconfirmed subscriptions."""
-        for publisher in (self.publishers[name] for name in seat.publishing if name in self.publishers):
+        for publisher in (self.publishers[name] for name in state.publishing if name in self.publishers):
             if not publisher.has_copy:
                 publisher.error = error
             publisher.changed()
-        for hub in (self.hubs[name] for name in seat.subscribing):
+        for hub in (self.hubs[name] for name in state.subscribing):
             hub.error = error
             hub.changed()
 

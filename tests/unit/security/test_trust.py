@@ -298,7 +298,7 @@ class TestDroppedKeys:
         write_private(tmp_path / "web", text[:start] + text[end:].partition("\n")[2])
         limited = Trust.found(tmp_path / "web", "shop")
         shake(trust(Secret(STEPS["added"])).serving(LINKS), limited.dialling(LINKS))
-        limited.heed([NEW.id])
+        limited.drop_retired_keys([NEW.id])
         assert limited.refresh()
         with pytest.raises(ssl.SSLError):
             shake(trust(Secret(STEPS["added"])).serving(LINKS), limited.dialling(LINKS))
@@ -322,9 +322,9 @@ class TestDroppedKeys:
         client = Identity(CLIENT, "shop", "x", b"", None, OLD.id)
         assert limited.accepts(client)
         for said in (None, [OLD.id], [NEW.id, OLD.id]):  # nothing, by a thief of the old key, and before the drop
-            limited.heed(said)
+            limited.drop_retired_keys(said)
             assert not limited.refresh()
-        limited.heed([NEW.id])
+        limited.drop_retired_keys([NEW.id])
         assert limited.refresh()
         assert limited.accepted == (NEW.id,)
         assert limited.gossip_keys == trust(Secret((NEW,))).gossip_keys
@@ -504,7 +504,7 @@ def test_certificates_that_name_nobody_are_refused(tmp_path: Path) -> None:
     ],
 )
 def test_an_identity_is_written_in_one_way_only(uri: str) -> None:
-    with pytest.raises(HandshakeRefused, match="its certificate names"):
+    with pytest.raises(HandshakeRefused, match="the certificate names"):
         identity_of(named(uri))
 
 

@@ -195,7 +195,7 @@ async def the_dialler_hears_why_it_was_refused() -> None:
         assert isinstance(raised, ssl.SSLCertVerificationError)
         assert "another secret" in explained(raised)
         assert isinstance(seen, ssl.SSLError)
-        assert explained(seen) == "it refuses this side's certificate: it has another secret"
+        assert explained(seen) == "the peer refuses this side's certificate: it has another secret"
         assert not pair.acceptor.opened.is_set()
 
 
@@ -205,7 +205,7 @@ async def the_acceptor_hears_why_it_was_refused() -> None:
         raised, seen = await pair.ended()
         assert isinstance(raised, ssl.SSLCertVerificationError)
         assert isinstance(seen, ssl.SSLError)
-        assert explained(seen) == "it refuses this side's certificate: it has another secret"
+        assert explained(seen) == "the peer refuses this side's certificate: it has another secret"
         assert not pair.dialler.opened.is_set()
         assert not pair.acceptor.opened.is_set()
 

@@ -263,7 +263,7 @@ def test_of_a_later_run_of_itself_it_tells_and_goes_on_as_whom_it_is_told() -> N
     assert bench.swim.me == ME
     bench.swim.me = replace(ME, refutation=3)
     bench.swim.health.worsen(5)
-    bench.swim.go_on_as(9_000_001)
+    bench.swim.set_incarnation(9_000_001)
     assert bench.swim.health.score == 0
     assert bench.swim.me == replace(ME, incarnation=9_000_001)
     assert bench.hear("a", Gossip(), later) == []

@@ -426,7 +426,7 @@ async def test_another_secret_is_named_by_both() -> None:
         a.say(b)
         for end in (a, b):
             await end.until(lambda end=end: len(objections(end)) == 1)  # type: ignore[misc]
-            assert "it has another secret" in objections(end)[0]
+            assert "the peer has another secret" in objections(end)[0]
         assert b.frames == []
 
 
@@ -435,15 +435,17 @@ async def test_who_is_refused_by_the_other_end_alone_is_told_so_too() -> None:
     old, new = new_key(1), new_key(2)
     async with ends(trust_of("a", "test", new, old), trust_of("b", "test", old)) as [a, b]:
         a.say(b)
-        await a.until(lambda: objections(a) == ["it refuses this side's certificate: it has another secret"])
-        await b.until(lambda: "it has another secret" in "".join(objections(b)))
+        await a.until(lambda: objections(a) == ["the peer refuses this side's certificate: it has another secret"])
+        await b.until(lambda: "the peer has another secret" in "".join(objections(b)))
         assert b.frames == []
 
 
 async def test_another_cluster_of_the_same_secret_is_named_by_both() -> None:
     async with ends(trust_of("a", "shop"), trust_of("b", "bank")) as [a, b]:
         a.say(b)
-        await a.until(lambda: "it is node b of cluster 'bank', and this is cluster 'shop'" in "".join(objections(a)))
+        await a.until(
+            lambda: "the peer is node b of cluster 'bank', and this is cluster 'shop'" in "".join(objections(a))
+        )
         assert b.frames == []
 
 
@@ -490,7 +492,7 @@ async def test_links_of_a_key_that_is_dropped_are_closed_and_others_stay(tmp_pat
         assert (link.speaker, ending) == (("b", 1), Ending.CLOSED_HERE)
         await b.until(lambda: len(b.strangers) == 1)
         b.say(a)
-        await b.until(lambda: "it has another secret" in "".join(objections(b)))
+        await b.until(lambda: "the peer has another secret" in "".join(objections(b)))
         c.say(a, "again")
         await a.until(lambda: len(a.frames) == 3)
 

@@ -213,7 +213,7 @@ async def test_an_answer_waits_for_the_lease_if_it_ended_during_the_turn(
     assert len(router.sink._held) == 1
     assert not answer.done()
     monkeypatch.undo()
-    router.sink.go_on()
+    router.sink.resume()
     assert await answer == ["one"]
 
 

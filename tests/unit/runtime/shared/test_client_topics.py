@@ -130,7 +130,7 @@ async def test_a_limited_node_gains_nothing_by_announcing_the_feature(nodes: tup
     async with asyncio.timeout(60), edge:
         await asyncio.gather(*(node.wait_for_members(3) for node in nodes))
         topics = edge._shared.service(Topics)
-        topics.line(shard_of("t")).seat.subscribe("t", topics.hubs.setdefault("t", Hub()))  # reported in the roll call
+        topics.link(shard_of("t")).state.subscribe("t", topics.hubs.setdefault("t", Hub()))  # reported in the roll call
         await one.topic("t").publish("confidential")
         assert one._shared.service(Topics).publishers["t"].outlets == {}
 
