@@ -7,9 +7,9 @@ the attack. The client, in a third process, cycles through the `KINDS` of frames
 `FRAMES_PER_SECOND`. It reconnects when a connection closes or stalls for `PATIENCE`, also opens and closes
 `KNOCKS_PER_SECOND` connections, and never reads a reply.
 
-A round ends when the node has handled the requested number of calls, or after `LONGEST` seconds. Data that waits in a
-socket does not count. The result is the median of `ROUNDS` rounds, each with a quiet period and a new client: the
-growth of the node's peak memory, and the latency of the member's asks.
+A round begins with the client's first frame. It ends when the node has handled the round's share of the calls, or after
+its share of `LONGEST` seconds. Data that waits in a socket does not count. The result is the median of `ROUNDS` rounds,
+each with a quiet period and a new client: the growth of the node's peak memory, and the latency of the member's asks.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from ringcast.security.secret import Secret, new_key
 
 from .child import Child, ready
 
-__all__ = ["ClientFigures", "storm"]
+__all__ = ["ClientFigures", "Plan", "storm"]
 
 FRAMES = 1000
 """Frames that are sent, and calls that the node deals with, at least."""
@@ -104,6 +104,29 @@ class ClientFigures:
         return attacked / idle
 
 
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The size of a measurement.
+
+    Attributes:
+        rounds: Number of rounds.
+        frames: Frames to send, and calls for the node to handle, in all rounds together.
+        closings: Connections of the client that must end in each round.
+        quiet: Seconds of each quiet period.
+        longest: Seconds after which the attacks end even if the counts are not reached, in all rounds together.
+        nice: Niceness of the client's process, which in reality has its own CPU. At 19, a busy machine starves it.
+        share: The node's ``client_share``. With the default, a round mostly waits for the client's quota.
+    """
+
+    rounds: int = ROUNDS
+    frames: int = FRAMES
+    closings: int = 0
+    quiet: float = 5.0
+    longest: float = LONGEST
+    nice: int = 19
+    share: float = NodeConfig().client_share
+
+
 class Open(Actor, expose=True):
     """What the client may call."""
 
@@ -155,12 +178,12 @@ def call(method: str, sealed: Any, key: Any = "k", *, number: int | None = None,
 def large(method: str, sealed: bytes, *, key: Any = "k", claimed: int | None = None) -> bytes:
     """Return a call in pieces; with `claimed` it says that more comes, which does not."""
     head, number = _packb(call(method, _BYTES_APART, key)), next(_numbers) & 0xFFFF
-    data = batch([wire.BULK, number, [len(head), claimed or len(sealed)]])
+    data = [batch([wire.BULK, number, [len(head), claimed or len(sealed)]])]
     rest = head + sealed
     for start in range(0, len(rest), wire.PIECE_BYTES):
         piece = rest[start : start + wire.PIECE_BYTES]
-        data += wire.PIECE_HEAD.pack(wire.PIECE_BIT | (len(piece) + 4), number) + piece
-    return data
+        data += wire.PIECE_HEAD.pack(wire.PIECE_BIT | (len(piece) + 4), number), piece
+    return b"".join(data)
 
 
 def sealed(value: bytes) -> bytes:
@@ -249,8 +272,8 @@ def _ref_to_nobody() -> bytes:
 # ---- the node ------------------------------------------------------------------------------------
 
 
-async def server() -> None:
-    async with Node(cluster=CLUSTER, discovery=[]) as node:
+async def server(share: float) -> None:
+    async with Node(cluster=CLUSTER, discovery=[], config=NodeConfig(client_share=share)) as node:
         nodes.append(node)
         ready(f"{node.address} {os.getpid()}")
         await asyncio.Event().wait()
@@ -314,15 +337,17 @@ async def attack(address: str, credential: Path) -> None:
 class _Attack:
     """The attacker's process; what it has done is in a file."""
 
-    def __init__(self, address: str, credential: Path, report: Path) -> None:
+    def __init__(self, address: str, credential: Path, report: Path, nice: int) -> None:
         self._report = report
         with report.open("w") as file:
-            command = ["nice", "-n", "19", sys.executable, "-m", MODULE, "attack", address, str(credential)]
+            command = ["nice", "-n", str(nice), sys.executable, "-m", MODULE, "attack", address, str(credential)]
             self._process = subprocess.Popen(command, stdout=file)
 
     @property
     def sent(self) -> int:
         """How many frames were sent."""
+        if self._process.poll() is not None:
+            raise RuntimeError(f"the client's process has ended with code {self._process.returncode}")
         return self._report.read_text().count("sent")
 
     @property
@@ -366,8 +391,9 @@ def _kib(pid: int, what: str) -> int:
     raise RuntimeError(f"this system does not tell a process's {what}")
 
 
-async def storm(*, frames: int = FRAMES, seconds: float = 5.0, longest: float = LONGEST) -> ClientFigures:
-    """Measure; takes `seconds`, and for as long as the node needs for `frames` frames, `longest` seconds at most."""
+async def storm(plan: Plan | None = None) -> ClientFigures:
+    """Start the node, and measure it with and without the attack."""
+    plan = plan or Plan()
     with tempfile.TemporaryDirectory() as name:
         folder, secret = Path(name), Secret((new_key(time.time()),))
         write_private(folder / "secret", secret.render())
@@ -376,33 +402,29 @@ async def storm(*, frames: int = FRAMES, seconds: float = 5.0, longest: float = 
         before = os.environ.get("RINGCAST_SECRET_FILE")
         os.environ["RINGCAST_SECRET_FILE"] = str(folder / "secret")
         try:
-            child = Child(MODULE)
+            child = Child(MODULE, None, str(plan.share))
         finally:
             del os.environ["RINGCAST_SECRET_FILE"]
             if before is not None:
                 os.environ["RINGCAST_SECRET_FILE"] = before
         with child:
-            return await _measured(child, folder, frames, seconds, longest)
+            return await _measured(child, folder, plan)
 
 
-async def _measured(child: Child, folder: Path, frames: int, seconds: float, longest: float) -> ClientFigures:
+async def _measured(child: Child, folder: Path, plan: Plan) -> ClientFigures:
     address, pid = child.address.split()
     async with Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], secret=folder / "secret") as node:
         inside, p99s, sent, closed = node.ref(Inside, "one"), list[tuple[float, float]](), 0, 0
         await asking(inside, 1.0)
         kib = _kib(int(pid), "VmRSS")
         _forget_peak(int(pid))
-        for turn in range(1, ROUNDS + 1):
+        for _ in range(plan.rounds):
             while (await inside.dealt_with())[2]:
                 await asking(inside, 0.5)  # what is left of the round before
-            idle, attacked = await asking(inside, seconds), list[float]()
-            attacker = _Attack(address, folder / "credential", folder / "report")
+            idle = await asking(inside, plan.quiet)
+            attacker = _Attack(address, folder / "credential", folder / "report", plan.nice)
             try:
-                until, due = time.monotonic() + longest / ROUNDS, frames * turn // ROUNDS
-                while time.monotonic() < until and min(attacker.sent + sent, (await inside.dealt_with())[0]) < due:
-                    took = await asking(inside, 0.5)
-                    if attacker.sent:  # it takes its time to start
-                        attacked += took
+                attacked = await _under_attack(inside, attacker, plan)
                 sent, closed = sent + attacker.sent, closed + attacker.closed
             finally:
                 attacker.end()
@@ -410,6 +432,20 @@ async def _measured(child: Child, folder: Path, frames: int, seconds: float, lon
         grown = (_kib(int(pid), "VmHWM") - kib) / 1024
         calls, refused, _ = await inside.dealt_with()
         return ClientFigures(sent, calls, closed, refused, grown, tuple(p99s))
+
+
+async def _under_attack(inside: Inside, attacker: _Attack, plan: Plan) -> list[float]:
+    """Return the latencies of one round's asks, which cover at least half a second of the attack."""
+    before, _, _ = await inside.dealt_with()
+    while not attacker.sent:
+        await asking(inside, 0.1)
+    until, took = time.monotonic() + plan.longest / plan.rounds, list[float]()
+    while True:
+        took += await asking(inside, 0.5)
+        calls, _, _ = await inside.dealt_with()
+        is_enough = min(attacker.sent, calls - before) >= plan.frames / plan.rounds and attacker.closed >= plan.closings
+        if is_enough or time.monotonic() >= until:
+            return took
 
 
 def _forget_peak(pid: int) -> None:
@@ -430,8 +466,8 @@ def main() -> None:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["server", *_]:
-            run(server())
+        case ["server", _, share]:
+            run(server(float(share)))
         case ["attack", address, credential]:
             run(attack(address, Path(credential)))
         case _:

@@ -26,9 +26,10 @@ from ringcast.discovery.membership import Membership
 from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.codec import Codec
 from ringcast.discovery.messages.membership import Ack, Envelope
-from ringcast.discovery.profile import LOCAL
+from ringcast.discovery.profile import LOCAL, Profile
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Seeds, Source
+from ringcast.discovery.transport.knock import TOKEN_BYTES, knock
 from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of
 from ringcast.security.trust import Trust
 
@@ -104,7 +105,9 @@ class Victim:
         sources: Sequence[Source] = (),
         listen: str = "127.0.0.1:0",
         tls: bool = True,
+        profile: Profile = LOCAL,
     ) -> None:
+        self._seal = seal_of(secret)
         self.lost = 0
         self.failures: list[BaseException] = []
         self.membership = Membership(
@@ -115,7 +118,7 @@ class Victim:
             hosts=frozenset(),
             hosts_by_value=False,
             discovery=sources,
-            profile=LOCAL,
+            profile=profile,
             gate=Gate(),
             shares_of=lambda view, node_id: {},
             on_view=lambda view: None,
@@ -128,13 +131,6 @@ class Victim:
         self.lost += isinstance(event, MemberLost | MemberSuspected)
 
     @property
-    def received(self) -> int:
-        driver = self.membership._driver
-        assert driver is not None
-        assert driver._datagrams is not None
-        return driver._datagrams.received
-
-    @property
     def refused(self) -> int:
         driver = self.membership._driver
         assert driver is not None
@@ -143,16 +139,18 @@ class Victim:
     async def take(self, datagrams: Sequence[bytes]) -> int:
         """Send all of them to the node, none too fast for it; return how many it did not refuse."""
         host, port = self.membership.address.split(":")
-        refused = self.refused
+        refused, driver = self.refused, self.membership._driver
+        assert driver is not None
         with socket.socket(type=socket.SOCK_DGRAM) as udp:
             udp.connect((host, int(port)))
             for first in range(0, len(datagrams), BATCH):
-                batch = datagrams[first : first + BATCH]
-                expected = self.received + len(batch)
-                for datagram in batch:
+                for datagram in datagrams[first : first + BATCH]:
                     udp.send(datagram)
+                # A knock marks the batch's end. A count of datagrams would include those of the other member.
+                token = os.urandom(TOKEN_BYTES)
+                udp.send(self._seal.seal(knock(token), *self.membership.me.identity))
                 async with asyncio.timeout(LIMIT):
-                    while self.received < expected:  # noqa: ASYNC110 - a counter of another thread
+                    while not driver.has_heard(token):  # noqa: ASYNC110 - state of another thread
                         await asyncio.sleep(0.0002)
         return len(datagrams) - (self.refused - refused)
 
@@ -167,20 +165,25 @@ class Victim:
                 await asyncio.sleep(0.01)
 
 
-async def gossip(count: int, seed: int = 0) -> GossipFigures:
+def seal_of(secret: bytes) -> Seal:
+    """Return the seal of a new sender that holds the secret."""
+    start = start_of(time.time_ns() // 1_000_000, os.urandom(START_RANDOM_BYTES))
+    return Seal(Trust.found(secret, CLUSTER).gossip_keys, start)
+
+
+async def gossip(count: int, seed: int = 0, profile: Profile = LOCAL) -> GossipFigures:
     """Send `count` datagrams of each kind; see the module."""
     rng = random.Random(seed)
     secret = os.urandom(32)
-    receiver = Victim("receiver", secret)
+    receiver = Victim("receiver", secret, profile=profile)
     await receiver.membership.start()
-    other = Victim("other", secret, [Seeds([receiver.membership.address])])
+    other = Victim("other", secret, [Seeds([receiver.membership.address])], profile=profile)
     await other.membership.start()
     try:
         await receiver.until_members(2)
         address, me = receiver.membership.address, receiver.membership.me.identity
         # A member that says nothing of importance, many times, as an eavesdropper would record it.
-        keys = Trust.found(secret, CLUSTER).gossip_keys
-        member = Seal(keys, start_of(time.time_ns() // 1_000_000, os.urandom(START_RANDOM_BYTES)))
+        member = seal_of(secret)
         sender = other.membership.me
         said = Codec(CLUSTER).encode(Envelope(Claim(sender.id, sender.address, sender.incarnation), Ack(1 << 40)))
         true = [member.seal(said, *me) for _ in range(count)]

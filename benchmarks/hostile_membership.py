@@ -53,6 +53,8 @@ ADDRESSES = 8
 """Of the attacker, on a LAN."""
 
 ASKS_PER_SECOND = 200
+STRANGERS = 20
+"""An attack goes on until the node has closed more than this many of its connections."""
 LAG_INTERVAL = 0.005
 MODULE = "benchmarks.hostile_membership"
 
@@ -116,7 +118,9 @@ class Asked(Actor):
         return number
 
     async def lags(self) -> list[float]:
-        """Return the delays since the last call."""
+        """Return the delays since the last call: at least two, which percentiles need."""
+        while len(late) < 2:  # noqa: ASYNC110 - filled by another thread
+            await asyncio.sleep(LAG_INTERVAL)
         taken, late[:] = list(late), []
         return taken
 
@@ -273,6 +277,9 @@ async def measured(address: str, host: str, seconds: float, rounds: int, attacke
                     await asked.lags()
                     await asking(asked, seconds, asks[attacked])
                     lags[attacked] += await asked.lags()
+                    async with asyncio.timeout(60):
+                        while attacked and (await asked.noticed())[0] - before[0] <= STRANGERS:  # noqa: ASYNC110
+                            await asyncio.sleep(0.1)
         strangers, changes = (now - then for now, then in zip(await asked.noticed(), before, strict=True))
     idle, under_attack = (load(asks[attacked], lags[attacked]) for attacked in (False, True))
     return {"idle": asdict(idle), "attacked": asdict(under_attack), "strangers": strangers, "changes": changes}
@@ -300,8 +307,10 @@ def hosts() -> Iterator[tuple[Host | None, Host | None, Host | None]]:
         yield asked, asking, attacker
 
 
-async def storms(*, seconds: float = 5.0, rounds: int = 3, half_open: int = 500, handshakes: int = 200) -> StormFigures:
-    """Measure; takes a little more than twice `seconds` times `rounds`."""
+async def storms(
+    *, seconds: float = 5.0, rounds: int = 3, half_open: int = 500, handshakes: int = 200, nice: int = 19
+) -> StormFigures:
+    """Measure; takes a little more than twice `seconds` times `rounds`. `nice` is the attacker's niceness."""
     with tempfile.TemporaryDirectory() as folder, hosts() as (asked, asker, attacker):
         path = Path(folder) / "secret"
         write_private(path, Secret((new_key(time.time()),)).render())
@@ -315,7 +324,7 @@ async def storms(*, seconds: float = 5.0, rounds: int = 3, half_open: int = 500,
             assert server.stdout is not None
             address = (await server.stdout.readline()).decode().strip()
             attack = role(attacker, "attack", address, str(half_open), str(handshakes), *sources)
-            words = ("ask", address, there, str(seconds), str(rounds), "nice", "-n", "19", *attack)
+            words = ("ask", address, there, str(seconds), str(rounds), "nice", "-n", str(nice), *attack)
             asking = await asyncio.create_subprocess_exec(*role(asker, *words), stdout=subprocess.PIPE, env=environment)
             found, _ = await asking.communicate()
         finally:

@@ -109,6 +109,8 @@ async def rotation() -> Figures:
         async with Node(cluster=cluster, secret=path, discovery=[Seeds([nodes[0].address])]) as late:
             await late.wait_for_members(NODES + 1, LIMIT)
             await ask(late, -1)
+        while answered + failed <= ASKS_PER_SECOND:  # noqa: ASYNC110 - at least a second's load, however quick the steps
+            await asyncio.sleep(0.01)
         is_over.set()
         await loading
         for listener in listeners:

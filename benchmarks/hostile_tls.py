@@ -25,7 +25,7 @@ import msgpack
 from rich.console import Console
 from rich.table import Table
 
-from ringcast import Actor, CallError, HandshakeRefused, Node, Seeds, run, using
+from ringcast import Actor, CallError, HandshakeRefused, Node, NodeConfig, Seeds, run, using
 from ringcast.discovery.address import split_address
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.claims import Claim
@@ -48,8 +48,12 @@ __all__ = ["LIMIT", "Attempt", "Figures", "matrix"]
 LIMIT = 3.5
 """Seconds in which each has to be refused."""
 
+PATIENCE = 30.0
+"""Seconds after which a peer counts as left waiting."""
+
 CLUSTER = "hostile-tls"
 HOUR = 3600.0
+_REDIAL = "it is to be dialled anew"
 
 Shown = Callable[[bytes], ssl.SSLContext]
 """One end of TLS, for a channel."""
@@ -227,7 +231,7 @@ async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Atte
     writer: asyncio.StreamWriter | None = None
     refused, words = True, "it closed the connection"
     try:
-        async with asyncio.timeout(2 * LIMIT):
+        async with asyncio.timeout(PATIENCE):
             reader, writer = await streams.dialled(host, port, stranger.context(channel), preamble(channel))
             writer.write(said)
             size = int.from_bytes(await reader.readexactly(HEAD_BYTES), "big")
@@ -300,15 +304,18 @@ async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attemp
         members[other.id] = replace(member, address=impostor.address)
         link = victim._parts.peers.link(other.id)
         if link.connection is not None:  # members have things to say to each other from the start
-            link.down(link.connection, "it is to be dialled anew")
+            link.down(link.connection, _REDIAL)
+        link.connect_soon()
+        async with asyncio.timeout(PATIENCE):  # the call's error can name the reason only after a dial has failed
+            await impostor.dialled.wait()
+            while link.trouble == _REDIAL:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
         refused, words = False, "the call was answered"
         try:
-            await using(await an_actor_of(other, victim), timeout=1.0).say(1)
+            await using(await an_actor_of(other, victim), timeout=0.2).say(1)
         except CallError as error:
             refused, words = impostor.heard == 0, str(error)
         members[other.id] = member
-        async with asyncio.timeout(LIMIT):
-            await impostor.dialled.wait()
         return Attempt("client as server", LINKS.decode(), refused, impostor.seconds, words)
 
 
@@ -362,13 +369,13 @@ class Decoders:
 
 
 @asynccontextmanager
-async def two_nodes(secret: Secret) -> AsyncIterator[tuple[Node, Node]]:
+async def two_nodes(secret: Secret, config: NodeConfig) -> AsyncIterator[tuple[Node, Node]]:
     data = secret.render().encode()
     async with (
-        Node(cluster=CLUSTER, secret=data, discovery=[]) as victim,
+        Node(cluster=CLUSTER, secret=data, discovery=[], config=config) as victim,
         Node(cluster=CLUSTER, secret=data, discovery=[Seeds([victim.address])]) as other,
     ):
-        await victim.wait_for_members(2, 10)
+        await asyncio.gather(victim.wait_for_members(2, PATIENCE), other.wait_for_members(2, PATIENCE))
         await _acquainted(victim)
         yield victim, other
 
@@ -381,12 +388,15 @@ async def _acquainted(node: Node) -> None:
         await asyncio.sleep(0.1)
 
 
-async def matrix() -> Figures:
+async def matrix(config: NodeConfig | None = None) -> Figures:
     """Let all of them try, at a node of a cluster of two."""
     secret = Secret((new_key(time.time()),))
-    async with two_nodes(secret) as (victim, other):
+    async with two_nodes(secret, config or NodeConfig()) as (victim, other):
         member, *others = strangers(secret, victim, other)
         accepted = [await try_to_enter(member, victim, channel) for channel in (LINKS, MEMBERSHIP)]
+        async with asyncio.timeout(PATIENCE):
+            while victim._parts.peers.is_up(member.says.id):  # noqa: ASYNC110 - until the node has seen it hang up
+                await asyncio.sleep(0.01)
         links, view = victim.stats()["links_up"], victim.view
         with Decoders() as decoders:
             tried = [await try_to_enter(one, victim, channel) for channel in (LINKS, MEMBERSHIP) for one in others]

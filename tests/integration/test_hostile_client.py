@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+
 import pytest
 
-from benchmarks.hostile_client import KINDS, storm
+from benchmarks.hostile_client import KINDS, Plan, storm
 
 pytestmark = pytest.mark.slow
 
@@ -14,7 +17,9 @@ async def test_a_clients_worst_frames_are_refused_and_cost_little(monkeypatch: p
     monkeypatch.setenv("RINGCAST_LOG", "error")
     # Clients are rationed by what their frames cost, and a node that is traced takes many times as long for them.
     monkeypatch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)
-    figures = await storm(frames=2 * len(KINDS), seconds=0.6, longest=60.0)
+    plan = Plan(rounds=1, frames=2 * len(KINDS), closings=10, quiet=0.2, longest=math.inf, nice=0, share=0.1)
+    async with asyncio.timeout(180):  # the round ends by its counts, however slow the machine is
+        figures = await storm(plan)
     assert figures.sent > len(KINDS)
     assert figures.calls >= 10
     assert figures.closed >= 10

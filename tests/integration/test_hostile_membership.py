@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 async def test_asks_go_on_and_nobody_is_suspected_while_strangers_storm_a_port() -> None:
-    figures = await storms(seconds=1.0, rounds=1, half_open=100, handshakes=50)
+    figures = await storms(seconds=1.0, rounds=1, half_open=100, handshakes=50, nice=0)
     assert figures.idle.asks == figures.attacked.asks == ASKS_PER_SECOND
     assert figures.strangers > 20
     assert figures.changes == 0
