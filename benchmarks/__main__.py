@@ -44,7 +44,7 @@ COMMANDS = (
 
 
 def cores(pinned: str) -> str | None:
-    """Return the caller's and the server's core, "" for unpinned, None where it cannot be had."""
+    """Return the caller's and the server's core, "" for unpinned, or None if there are too few cores."""
     if not pinned:
         return ""
     if not hasattr(os, "sched_setaffinity"):
@@ -56,10 +56,10 @@ def cores(pinned: str) -> str | None:
 
 
 def run(module: str, *args: str) -> list[Measurement]:
-    """Measure in a process of its own.
+    """Measure in a new process.
 
     Raises:
-        RuntimeError: With the last line that it wrote, if it failed.
+        RuntimeError: If the process fails; the text is its last line of output.
     """
     command = [sys.executable, "-m", f"benchmarks.{module}", *args]
     try:
@@ -76,7 +76,7 @@ def one_round(row: Row, number: int, scale: str) -> None:
     if pinning is None:
         row.errors.append("this machine has no second core to pin to, or no way to pin")
         return
-    order = work.handlers if number % 2 else work.handlers[::-1]  # neither always meets the colder process
+    order = work.handlers if number % 2 else work.handlers[::-1]  # alternate, so that no handler always runs cold
     together = [[name] for name in order] if work.alone else [list(order)]
     try:
         if work.limit and work.is_held_against_clear:
@@ -94,7 +94,7 @@ def one_round(row: Row, number: int, scale: str) -> None:
 
 
 def beside(row: Row, scale: str, peers: list[str], failed: dict[str, str]) -> None:
-    """Measure the peers that have this workload; one that fails once is left alone from then on."""
+    """Measure the peers that have this workload. A peer that fails is skipped from then on."""
     for peer in PEERS:
         key = f"{peer.name}, {row.work.name}"
         if peer.name not in peers or row.work.name not in peer.works or key in failed:
@@ -108,13 +108,13 @@ def beside(row: Row, scale: str, peers: list[str], failed: dict[str, str]) -> No
 
 
 def both(rows: list[Row], rounds: int, reasons: dict[str, str]) -> str:
-    """Return the rows' table, and below it the peers', for a page."""
+    """Return the Markdown tables of the rows and of the peers."""
     others = beside_peers(rows, reasons)
     return markdown(rows, rounds) + (f"\n\n### Beside others\n\n{others}" if others else "")
 
 
 def main() -> int:
-    """Measure; whoever runs without writing bytecode does not pay for compiling all sources in each process."""
+    """Run the benchmarks with a bytecode cache, so that no process spends time compiling."""
     with TemporaryDirectory() as compiled:
         if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
             os.environ["PYTHONPYCACHEPREFIX"] = compiled
@@ -155,7 +155,7 @@ def measured() -> int:
                 status.update(f"round {number + 1} of {options.rounds}: {row.work.name}")
                 one_round(row, number, options.scale)
                 beside(row, options.scale, peers, reasons)
-            if options.page:  # after each: a run that is ended leaves what it has
+            if options.page:  # after each row, so that an interrupted run keeps its results
                 page.put(options.page, "rows", both(rows, number + 1, reasons), sys.argv[1:])
     if options.json:
         for row in rows:

@@ -18,7 +18,7 @@ class Child:
     """
 
     def __init__(self, module: str, cpu: int | None = None, *more: str) -> None:
-        """Start it; on core `cpu` alone, if that is given. `more` is for the module."""
+        """Start the process, pinned to core `cpu` if given. `more` holds arguments for the module."""
         command = [sys.executable, "-m", module, "server", "" if cpu is None else str(cpu), *more]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._process.stdout
@@ -42,7 +42,7 @@ class Child:
 
 
 def ready(address: str) -> None:
-    """Tell the parent, from the child, and end the process when the parent closes its end."""
+    """Send the address to the parent, and exit when the parent closes stdin. Called in the child."""
 
     def watch() -> None:
         sys.stdin.read()
@@ -53,5 +53,5 @@ def ready(address: str) -> None:
 
 
 def pin(cpu: int) -> None:
-    """Keep this process, and whatever it starts from now on, on one core."""
+    """Pin this process and its future children to one core."""
     os.sched_setaffinity(0, {cpu})

@@ -11,7 +11,7 @@ from .workloads import Payload
 
 
 class Simple(Actor, expose=True):
-    """Handlers that cannot suspend: a runtime may step them where they stand."""
+    """Handlers that cannot suspend, so the runtime may run them inline."""
 
     def __init__(self) -> None:
         self._handled: int = 0
@@ -33,7 +33,7 @@ class Simple(Actor, expose=True):
 
 
 class General(Simple, expose=True):
-    """The same with an `await` in each handler, as nearly every real one has."""
+    """Like `Simple`, with an `await` in each handler, as most real handlers have."""
 
     async def _nothing(self) -> None:
         return

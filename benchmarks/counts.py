@@ -30,14 +30,14 @@ __all__ = ["KEPT", "TOLERANCE", "compare", "main"]
 
 KEPT = Path(__file__).with_name("counts.json")
 TOLERANCE = 0.02
-"""How much dearer an operation may be than what is kept, as a part of it."""
+"""The fraction by which a count may exceed the stored count."""
 TIMES = 101
 WARM = 40
 TOLD = 32
-"""Tells that are counted together, since what comes back for them comes once for so many."""
+"""Tells are counted in groups of this size, because credit is returned once per group."""
 ROOT = Path(__file__).resolve().parents[1]
 OWN = tuple(f"{ROOT}{os.sep}{folder}{os.sep}" for folder in ("ringcast", "actors", "runtime", "discovery", "security"))
-"""Where our own code is; the checkout itself may be called ringcast, too."""
+"""The folders of ringcast's own code. The checkout itself may also be called ringcast."""
 
 ADVICE = """\
 `python -m benchmarks profile` shows where the time goes. If what the message does now is worth it, say so in the
@@ -49,7 +49,7 @@ Operation: TypeAlias = Callable[[int], Awaitable[object]]
 
 
 class Counter:
-    """Counts while it is on; what is in force before is put back."""
+    """Counts instructions and calls, and restores the previous trace and profile functions afterwards."""
 
     def __init__(self) -> None:
         self.seen = 0
@@ -57,11 +57,11 @@ class Counter:
 
     def trace(self) -> None:
         """Count instructions from now on, in this thread."""
-        sys._getframe().f_trace_opcodes = True  # from 3.12 on, the interpreter gives none unless some frame wants them
+        sys._getframe().f_trace_opcodes = True  # since 3.12, opcode events are off until some frame requests them
         sys.settrace(self.instructions)
 
     def instructions(self, frame: FrameType, event: str, _: object) -> Any:
-        """Trace: each instruction of our own code."""
+        """Count ringcast's instructions. This is the trace function."""
         if event == "opcode":
             self.seen += 1
         elif event == "call":
@@ -71,13 +71,13 @@ class Counter:
                 is_own = self._is_own[path] = path.startswith(OWN)
             if not is_own:
                 return None
-            frame.f_trace = self.instructions  # first: 3.13 looks whether there is one
+            frame.f_trace = self.instructions  # set first, because 3.13 checks for a trace function
             frame.f_trace_opcodes = True
             frame.f_trace_lines = False
         return self.instructions
 
     def calls(self, frame: FrameType, event: str, _: object) -> None:
-        """Profile: each call that our own code makes of C, and each of its functions that is entered."""
+        """Count calls of ringcast's functions, and their calls into C. This is the profile function."""
         if event in ("c_call", "call") and frame.f_code.co_filename.startswith(OWN):
             self.seen += 1
 
@@ -148,26 +148,28 @@ async def counted() -> Counts:
 
 
 def compare(found: Counts, kept: Counts) -> list[str]:
-    """Return what has become dearer than is kept, in words; empty if nothing has."""
+    """Describe each count that exceeds the stored count."""
     said: list[str] = []
     for name, counts in found.items():
         if name not in kept:
-            said.append(f"{name}: nothing is kept of it")
+            said.append(f"{name}: no count is stored")
             continue
         for what, value in counts.items():
             least = kept[name][what]
             if value > least * (1 + TOLERANCE) + 2:
-                said.append(f"{name}: {value} {what}, {value - least:+} ({value / least - 1:+.1%}) on what is kept")
+                said.append(
+                    f"{name}: {value} {what}, {value - least:+} ({value / least - 1:+.1%}) over the stored count"
+                )
     return said
 
 
 def version() -> str:
-    """Return the version of Python that numbers are kept for."""
+    """Return the Python version under which counts are stored."""
     return f"{sys.version_info.major}.{sys.version_info.minor}"
 
 
 def main(args: list[str]) -> int:
-    """Count, and show, compare or keep."""
+    """Count, then print, compare or store the counts."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks counts", description=__doc__)
     shape = parser.add_mutually_exclusive_group()
     shape.add_argument("--check", action="store_true", help="fail if a count exceeds the stored one")
@@ -189,16 +191,16 @@ def main(args: list[str]) -> int:
     if not options.check:
         return 0
     if version() not in kept:
-        print(f"nothing is kept for Python {version()}: `python -m benchmarks counts --keep` keeps it", file=sys.stderr)
+        print(f"no counts are stored for Python {version()}: run `python -m benchmarks counts --keep`", file=sys.stderr)
         return 1
     said = compare(found, kept[version()])
-    if said:  # once more: what is dearer by accident is not dearer twice
+    if said:  # count again, to rule out an accident
         again: Counts = run(counted())
         for name, counts in found.items():
             counts.update({what: min(value, again[name][what]) for what, value in counts.items()})
         said = compare(found, kept[version()])
     if said:
-        print("Messages have become dearer:", *said, ADVICE, sep="\n", file=sys.stderr)
+        print("Messages cost more than the stored counts:", *said, ADVICE, sep="\n", file=sys.stderr)
     return 1 if said else 0
 
 

@@ -74,7 +74,7 @@ class Meter(selectors.DefaultSelector):
 
     @asynccontextmanager
     async def measure(self, items: int) -> AsyncGenerator[None]:
-        """Measure a block that handles so many items."""
+        """Measure a block that handles the given number of items."""
         await asyncio.sleep(0.01)  # lets the callbacks of the preparation finish
         tracing, began = sys.gettrace(), time.process_time()
         self._is_on, self._step_began = True, self._now()

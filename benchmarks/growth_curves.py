@@ -193,7 +193,7 @@ async def spawn(size: int, measure: Measure) -> None:
 
 
 async def spawn_on_two(size: int, measure: Measure) -> None:
-    """Start them on two nodes that share the event loop."""
+    """Start a supervisor's children on two nodes that share the event loop."""
     store = MemoryStore()
     async with (
         a_node(store=store) as node,
@@ -310,7 +310,7 @@ async def cancel(size: int, measure: Measure, cls: type[Desk] = Desk) -> None:
 
 
 async def cancel_queued(size: int, measure: Measure) -> None:
-    """Cancel them in a mailbox that has room for all."""
+    """Cancel waiting calls in a mailbox that has room for all of them."""
     await cancel(size, measure, WideDesk)
 
 

@@ -98,7 +98,7 @@ async def client(inputs: int) -> list[Line]:
     figures = await hostile_client.storm()
     return [
         Line(
-            f"{figures.sent:,} worst-case frames of a client, {figures.calls:,} calls dealt with: memory",
+            f"{figures.sent:,} worst-case frames of a client, {figures.calls:,} calls handled: memory",
             f"{figures.grown_mib:.1f} MiB",
             "<= 128 MiB",
             figures.grown_mib <= 128,
@@ -127,14 +127,14 @@ async def network(inputs: int) -> list[Line]:
 
 
 async def cost(inputs: int) -> list[Line]:
-    """What it costs members: asks over TLS beside asks in clear, and a handshake, each in processes of its own."""
+    """Measure asks with and without TLS, and a handshake, each in new processes."""
     command = [sys.executable, "-m", "benchmarks", "E2", "H1", "--rounds", "5", "--json"]
     done = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
     told, _ = await done.communicate()
     rows = {row["work"]: row for row in map(json.loads, told.splitlines())}
     ratio, handshake = rows["E2"]["ratio_general"], statistics.median(rows["H1"]["general"])
     return [
-        Line("asks over TLS beside asks in clear (R2)", f"x {ratio:.2f}", ">= 0.85", ratio >= 0.85),
+        Line("asks with TLS compared with asks without (R2)", f"x {ratio:.2f}", ">= 0.85", ratio >= 0.85),
         Line("connect, TLS, hello and a first ask", f"{handshake:.1f} ms", "<= 5 ms", handshake <= 5),
     ]
 
@@ -161,7 +161,7 @@ def main() -> int:
         parser.error(f"there is no {', '.join(sorted(unknown))}")
     os.environ.setdefault("RINGCAST_LOG", "critical")
     console = Console(width=None if sys.stdout.isatty() else 150)
-    table = Table("attack", "figure", "target", "met", title="what strangers get")
+    table = Table("attack", "figure", "target", "met", title="effects of hostile peers")
     missed = False
     for name in given.checks or CHECKS:
         began = time.monotonic()

@@ -41,15 +41,15 @@ TRACED = 20_000
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What became of damaged inputs.
+    """The results of feeding corrupted inputs.
 
     Attributes:
-        inputs: How many were fed.
-        taken: How many were believed.
-        crashes: Errors that came out of a decoder, as text; empty is well.
-        grown_mib: How much more memory this process had at its peak than before.
-        largest_kib: The most that one input made a decoder allocate beyond the input's own size.
-        seconds: How long it took.
+        inputs: The number of inputs.
+        taken: The number of accepted inputs.
+        crashes: The texts of errors that escaped a decoder; must be empty.
+        grown_mib: Growth of this process's peak memory.
+        largest_kib: The largest allocation for one input, beyond the input's own size.
+        seconds: The duration of the run.
     """
 
     inputs: int
@@ -61,7 +61,7 @@ class Figures:
 
 
 class Wire(asyncio.Transport):
-    """Stands for a socket that takes everything and has an end."""
+    """A fake transport that accepts all writes and can be closed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,7 +87,7 @@ class Wire(asyncio.Transport):
 
 
 class Inside(asyncio.Protocol):
-    """What is behind TLS: nothing may reach it."""
+    """The protocol behind TLS, which no input may reach."""
 
     def __init__(self) -> None:
         self.was_reached = False
@@ -99,8 +99,8 @@ class Inside(asyncio.Protocol):
         self.was_reached = True
 
 
-class Doors:
-    """The decoders, each with something valid to start from. Each feeds one input, and says if it was taken."""
+class Decoders:
+    """The decoders, each with a valid sample. Each method feeds one input, and returns whether it was accepted."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -138,7 +138,7 @@ class Doors:
         return inside.was_reached
 
     def frames(self) -> bool:
-        """Feed what splits a link into frames; on the loopback without TLS a stranger gets this far."""
+        """Feed a link's frame parser, which unauthenticated peers reach on the loopback without TLS."""
         frames = Frames(FIRST_FRAME_BYTES_MAX)
         data = self.frame if self.rng.random() < 0.5 else struct.pack(">I", self.rng.randrange(1 << 32)) + self.frame
         frames.add(damage(self.rng, data))
@@ -162,26 +162,26 @@ def _first_flight(context: ssl.SSLContext | None) -> bytes:
 async def before_authentication(count: int, seed: int = 0) -> Figures:
     """Feed `count` inputs made from `seed`; see the module."""
     rng = random.Random(seed)
-    doors = Doors(rng)
-    # Sealed datagrams are what a stranger can send most of; a handshake costs a hundred times as much.
+    decoders = Decoders(rng)
+    # Most inputs are datagrams, because a handshake costs a hundred times as much.
     mixture: tuple[Callable[[], bool], ...] = (
-        *[doors.datagram] * 12,
-        *[doors.preamble] * 3,
-        *[doors.frames] * 3,
-        *[doors.handshake] * 2,
+        *[decoders.datagram] * 12,
+        *[decoders.preamble] * 3,
+        *[decoders.frames] * 3,
+        *[decoders.handshake] * 2,
     )
-    for door in mixture:  # what is made once is made now
-        door()
+    for decoder in mixture:  # warm-up, for one-time allocations
+        decoder()
     memory, began = Memory(), time.monotonic()
     crashes: dict[str, None] = {}
     taken = 0
 
-    def feed(door: Callable[[], bool]) -> None:
+    def feed(decoder: Callable[[], bool]) -> None:
         nonlocal taken
         try:
-            taken += door()
+            taken += decoder()
         except Exception as error:
-            crashes[f"{door.__name__}: {error!r}"] = None
+            crashes[f"{decoder.__name__}: {error!r}"] = None
 
     for number in range(count):
         feed(rng.choice(mixture))
@@ -191,10 +191,10 @@ async def before_authentication(count: int, seed: int = 0) -> Figures:
     largest = 0
     tracemalloc.start()
     for _ in range(min(count, TRACED)):
-        door = rng.choice(mixture)
+        decoder = rng.choice(mixture)
         tracemalloc.reset_peak()
         before = tracemalloc.get_traced_memory()[0]
-        feed(door)
+        feed(decoder)
         largest = max(largest, tracemalloc.get_traced_memory()[1] - before)
     tracemalloc.stop()
     return Figures(count, taken, tuple(crashes), grown, largest / 1024, time.monotonic() - began)

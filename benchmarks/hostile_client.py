@@ -52,12 +52,12 @@ from .child import Child, ready
 __all__ = ["ClientFigures", "Plan", "storm"]
 
 FRAMES = 1000
-"""Frames that are sent, and calls that the node deals with, at least."""
+"""The minimum number of frames sent, and of calls that the node handles."""
 FRAMES_PER_SECOND = 200
 LINES = 4
 """Connections that the attacker holds at a time."""
 PATIENCE = 2.0
-"""Seconds that a line may take nothing."""
+"""Seconds for which a connection may stall before it is replaced."""
 KNOCKS_PER_SECOND = 20
 LONGEST = 60.0
 """Seconds that the attack takes at most, in all."""
@@ -73,16 +73,15 @@ _packb = cast("Callable[[Any], bytes]", cast(Any, msgpack).packb)
 
 @dataclass(frozen=True, slots=True)
 class ClientFigures:
-    """What an authenticated client's worst frames cost.
+    """The cost of an authenticated client's worst frames.
 
     Attributes:
-        sent: How many frames were sent.
-        calls: How many calls the node dealt with.
+        sent: The number of frames sent.
+        calls: The number of calls that the node handled.
         closed: How often a connection of the client ended.
         refused: Calls that the node refused by a rule.
-        grown_mib: How much more memory the node's process had at its peak than before.
-        p99s: By round: seconds that a hundredth of the member's asks took, or longer, without the attack and
-            with it.
+        grown_mib: Growth of the node's peak memory.
+        p99s: The p99 latency of the member's asks in seconds, without and with the attack, for each round.
     """
 
     sent: int
@@ -94,12 +93,12 @@ class ClientFigures:
 
     @property
     def middle(self) -> tuple[float, float]:
-        """The `p99s` of the round whose factor is the middle one."""
+        """The `p99s` of the round with the median factor."""
         return sorted(self.p99s, key=lambda p99s: p99s[1] / p99s[0])[len(self.p99s) // 2]
 
     @property
     def factor(self) -> float:
-        """How much longer the slowest hundredth of asks takes under attack."""
+        """The factor by which the attack raises the p99 latency of asks."""
         idle, attacked = self.middle
         return attacked / idle
 
@@ -128,7 +127,7 @@ class Plan:
 
 
 class Open(Actor, expose=True):
-    """What the client may call."""
+    """The actor that the client may call."""
 
     async def take(self, value: object = None) -> None: ...
 
@@ -176,7 +175,7 @@ def call(method: str, sealed: Any, key: Any = "k", *, number: int | None = None,
 
 
 def large(method: str, sealed: bytes, *, key: Any = "k", claimed: int | None = None) -> bytes:
-    """Return a call in pieces; with `claimed` it says that more comes, which does not."""
+    """Return a call in pieces. With `claimed`, the call declares more data than it has."""
     head, number = _packb(call(method, _BYTES_APART, key)), next(_numbers) & 0xFFFF
     data = [batch([wire.BULK, number, [len(head), claimed or len(sealed)]])]
     rest = head + sealed
@@ -209,7 +208,7 @@ def colliding(count: int) -> bytes:
 
 
 def tower(levels: int) -> bytes:
-    """Return extensions inside one another."""
+    """Return nested msgpack extensions."""
     data = b"\xc0"
     for _ in range(levels):
         data = b"\xc9" + struct.pack("!I", len(data)) + bytes([Code.TUPLE]) + data
@@ -261,7 +260,7 @@ KINDS: dict[str, Callable[[], bytes]] = {
     "a batch that is too large": lambda: wire.HEAD.pack(wire.MAX_BATCH) + bytes(1000),
     "no frame": lambda: wire.HEAD.pack(5000) + os.urandom(5000),
 }
-"""By name: what makes a worst case, one frame (with what has to come before or after it)."""
+"""Factories of worst-case frames by name. Each includes any frames needed before or after."""
 
 
 def _ref_to_nobody() -> bytes:
@@ -335,7 +334,7 @@ async def attack(address: str, credential: Path) -> None:
 
 
 class _Attack:
-    """The attacker's process; what it has done is in a file."""
+    """The attacker's process, which logs its progress to a file."""
 
     def __init__(self, address: str, credential: Path, report: Path, nice: int) -> None:
         self._report = report
@@ -364,7 +363,7 @@ class _Attack:
 
 
 async def asking(inside: Inside, seconds: float) -> list[float]:
-    """Ask at a steady rate, whatever becomes of the asks before; return how long each took."""
+    """Ask at a steady rate without waiting for replies, and return the latencies."""
     loop, took = asyncio.get_running_loop(), list[float]()
 
     async def one(number: int) -> None:
@@ -449,7 +448,7 @@ async def _under_attack(inside: Inside, attacker: _Attack, plan: Plan) -> list[f
 
 
 def _forget_peak(pid: int) -> None:
-    Path(f"/proc/{pid}/clear_refs").write_text("5")  # VmHWM begins anew
+    Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets VmHWM
 
 
 def main() -> None:
@@ -457,7 +456,7 @@ def main() -> None:
     for idle, attacked in figures.p99s:
         print(f"the member's p99 {idle * 1e3:.1f} -> {attacked * 1e3:.1f} ms, {attacked / idle:.2f} times")
     print(
-        f"{figures.sent:,} frames sent, {figures.calls:,} calls dealt with, {figures.closed} connections ended, "
+        f"{figures.sent:,} frames sent, {figures.calls:,} calls handled, {figures.closed} connections ended, "
         f"{figures.refused:,} calls refused by a rule; {figures.grown_mib:.1f} MiB more at the peak (at most 128); "
         f"{figures.factor:.2f} times the member's p99 (at most 3)"
     )

@@ -45,18 +45,18 @@ BATCH = 64
 
 @dataclass(frozen=True, slots=True)
 class GossipFigures:
-    """What became of the datagrams that were sent to a node.
+    """The results of sending datagrams to a node.
 
     Attributes:
-        sent: How many of each kind.
-        damaged_accepted: Of those that were damaged.
-        true_accepted: Of a member's, the first time: all of them, or the rest proves nothing.
-        replayed_accepted: Of the same, the second time.
-        restarted_accepted: Of the same, by the same node after a restart.
+        sent: The number of datagrams of each kind.
+        damaged_accepted: Corrupted datagrams that were accepted.
+        true_accepted: Valid datagrams that were accepted. As the control, this must be all of them.
+        replayed_accepted: Replays that were accepted.
+        restarted_accepted: Replays that were accepted after the node restarted.
         lost: Members that were suspected or lost meanwhile.
-        damaged_us: Processor time for a damaged datagram, sent and refused, in microseconds.
-        true_us: The same for a true one, sent and accepted.
-        grown_mib: How much more memory this process had at its peak than before the first.
+        damaged_us: CPU microseconds to send and refuse a corrupted datagram.
+        true_us: CPU microseconds to send and accept a valid datagram.
+        grown_mib: Growth of this process's peak memory.
     """
 
     sent: int
@@ -72,17 +72,17 @@ class GossipFigures:
 
 @dataclass(frozen=True, slots=True)
 class AnnouncementFigures:
-    """What became of a flood of announcements.
+    """The results of a flood of announcements.
 
     Attributes:
-        sent: Announcements with the true tag and an address of their own.
-        damaged: Packets that were damaged.
-        seconds: For how long they were sent, and the node was watched afterwards.
-        remembered: Addresses that the node dials because of them, at the end.
-        dialled: Connections that it tried in this time.
-        found_after: Seconds until the node had found another one, started afterwards.
-        busy: Processor time of this process, attacker included, by the time that passed.
-        grown_mib: How much more memory this process had at its peak than before.
+        sent: Announcements with the right tag and distinct addresses.
+        damaged: Corrupted packets.
+        seconds: The duration of the flood and of the observation after it.
+        remembered: Announced addresses that the node still dials at the end.
+        dialled: The node's connection attempts.
+        found_after: Seconds until the node found a peer that started after the flood.
+        busy: CPU time of this process, attacker included, divided by the elapsed time.
+        grown_mib: Growth of this process's peak memory.
     """
 
     sent: int
@@ -96,7 +96,7 @@ class AnnouncementFigures:
 
 
 class Victim:
-    """A node's membership, and what it told."""
+    """A node's membership, and the events that it has reported."""
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class Victim:
         return sum(driver._counts[why] for why in REFUSALS)
 
     async def take(self, datagrams: Sequence[bytes]) -> int:
-        """Send all of them to the node, none too fast for it; return how many it did not refuse."""
+        """Send the datagrams at a pace that the node can read, and return how many it did not refuse."""
         host, port = self.membership.address.split(":")
         refused, driver = self.refused, self.membership._driver
         assert driver is not None
@@ -212,14 +212,14 @@ async def gossip(count: int, seed: int = 0, profile: Profile = LOCAL) -> GossipF
 
 
 async def timed(receiver: Victim, datagrams: Sequence[bytes]) -> tuple[int, float]:
-    """Return how many are accepted, and the processor's microseconds for each."""
+    """Return the number of accepted datagrams, and the CPU microseconds per datagram."""
     began = time.process_time()
     accepted = await receiver.take(datagrams)
     return accepted, (time.process_time() - began) / len(datagrams) * 1e6
 
 
 def damage(rng: random.Random, datagram: bytes) -> bytes:
-    """Return a datagram with something wrong about it, anywhere."""
+    """Return the datagram with a random corruption."""
     wrong = bytearray(datagram)
     match rng.randrange(5):
         case 0:
@@ -237,13 +237,13 @@ def damage(rng: random.Random, datagram: bytes) -> bytes:
 
 
 async def announcements(count: int, damaged: int, watched: float, seed: int = 0) -> AnnouncementFigures:
-    """Announce `count` addresses with the node's true tag, and send damaged packets; see the module.
+    """Announce addresses with the node's tag, and send corrupted packets.
 
     Args:
-        count: How many are announced, as fast as they are taken.
-        damaged: How many packets are damaged ones of the same kind.
-        watched: Seconds to go on watching the node.
-        seed: Of what is drawn.
+        count: The number of addresses, announced as fast as the node reads them.
+        damaged: The number of corrupted packets.
+        watched: Seconds to observe the node afterwards.
+        seed: The random seed.
     """
     rng = random.Random(seed)
     secret = os.urandom(32)
@@ -295,7 +295,7 @@ def multicaster() -> socket.socket:
 def announcement(
     label: str, host: str, port: int, *, text: bytes = b"\0", name: str | None = None, seconds: int = 4500
 ) -> bytes:
-    """Return the packet that announces a node by multicast DNS, for so many seconds (0: no longer)."""
+    """Return the packet that announces a node by multicast DNS. A lifetime of 0 withdraws the node."""
     name = f"{label}.{SERVICE_TYPE}" if name is None else name
     server = f"{label[:16]}.local."
     return packet(
@@ -317,18 +317,18 @@ def record(name: str, kind: int, seconds: int, data: bytes, *, is_shared: bool =
 
 
 def wire_name(name: str) -> bytes:
-    """Return a domain's name as it travels."""
+    """Return a domain name in wire format."""
     labels = [part.encode() for part in name.removesuffix(".").split(".")]
     return b"".join(bytes([len(part)]) + part for part in labels) + b"\0"
 
 
 class Memory:
-    """How much more memory this process takes at its peak than when this was made."""
+    """Measures the growth of this process's peak memory."""
 
     def __init__(self) -> None:
         gc.collect()
         with open("/proc/self/clear_refs", "w") as peaks:
-            peaks.write("5")  # the peak begins anew here, see proc(5)
+            peaks.write("5")  # resets the peak; see proc(5)
         self._before = _status("VmRSS")
 
     def grown_mib(self) -> float:

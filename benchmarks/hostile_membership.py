@@ -47,10 +47,10 @@ from .namespaces import Host, lan, why_not
 __all__ = ["FACTOR_MAX", "Load", "StormFigures", "storms"]
 
 FACTOR_MAX = 2.0
-"""So many times longer the slowest hundredth of asks may take under attack."""
+"""The factor by which an attack may raise the p99 latency of asks."""
 
 ADDRESSES = 8
-"""Of the attacker, on a LAN."""
+"""The number of the attacker's addresses on a LAN."""
 
 ASKS_PER_SECOND = 200
 STRANGERS = 20
@@ -61,14 +61,14 @@ MODULE = "benchmarks.hostile_membership"
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What a time of one kind was like; seconds.
+    """The measurements of the quiet or the attacked periods. Times are in seconds.
 
     Attributes:
-        asks: How many asks were answered.
-        p50: Half of them took no longer.
-        p99: 99 of a hundred took no longer.
-        lag_p99: How late the asked node's membership loop was, 99 times of a hundred.
-        lag_max: How late it was once.
+        asks: The number of answered asks.
+        p50: Their median latency.
+        p99: Their p99 latency.
+        lag_p99: The p99 lag of the asked node's membership loop.
+        lag_max: That loop's largest lag.
     """
 
     asks: int
@@ -80,16 +80,16 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class StormFigures:
-    """What members notice of an attack.
+    """The effect of an attack on members.
 
     Attributes:
-        idle: Without one.
-        attacked: With it.
-        half_open: Connections that the attacker holds, or dials again.
-        handshakes: That it begins in a second.
-        strangers: Connections that the node has closed because of what they said, or did not.
-        changes: How often the asked node's view has changed meanwhile, or a member became suspect.
-        addresses: How many the attacker has; 0 on the loopback.
+        idle: Measurements without the attack.
+        attacked: Measurements during the attack.
+        half_open: Connections that the attacker keeps open.
+        handshakes: Handshakes that the attacker starts per second.
+        strangers: Connections that the node closed for invalid data or silence.
+        changes: View changes and suspicions at the asked node.
+        addresses: The number of the attacker's addresses; 0 on the loopback.
     """
 
     idle: Load
@@ -102,17 +102,17 @@ class StormFigures:
 
     @property
     def factor(self) -> float:
-        """How much longer the slowest hundredth of asks takes under attack."""
+        """The factor by which the attack raises the p99 latency of asks."""
         return self.attacked.p99 / self.idle.p99
 
     @property
     def is_met(self) -> bool:
-        """Whether members notice as little as they may."""
+        """Whether the effect is within the targets."""
         return self.factor <= FACTOR_MAX and self.changes == 0
 
 
 class Asked(Actor):
-    """Answers, and tells how late its node's membership has been."""
+    """Answers asks, and reports the lag of its node's membership loop."""
 
     async def echo(self, number: int) -> int:
         return number
@@ -125,7 +125,7 @@ class Asked(Actor):
         return taken
 
     async def noticed(self) -> tuple[int, int]:
-        """Return how many strangers were closed, and how often the membership changed its mind."""
+        """Return the numbers of closed unauthenticated connections and of membership changes."""
         [node] = nodes
         stats = node.stats()
         strangers = ("strangers", "handshakes_refused", "handshakes_unfinished", "links_crowded_out", "links_broken")
@@ -162,7 +162,7 @@ async def server(host: str) -> None:
 
 
 def hello(channel: bytes) -> bytes:
-    """Return what a real handshake for the channel begins with."""
+    """Return the first bytes of a real handshake on the channel."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -174,7 +174,7 @@ def hello(channel: bytes) -> bytes:
 
 
 def beginnings() -> list[bytes]:
-    """Return how half-open connections begin, one of each kind."""
+    """Return the first bytes of each kind of half-open connection."""
     kinds = [b"", preamble(MEMBERSHIP)[:5]]
     for channel in (MEMBERSHIP, LINKS):
         whole = hello(channel)
@@ -183,7 +183,7 @@ def beginnings() -> list[bytes]:
 
 
 async def attack(address: str, half_open: int, handshakes: int, sources: Sequence[str]) -> None:
-    """Go on until this process is ended."""
+    """Run the attack until this process is ended."""
     where, rng, loop = split_address(address), random.Random(0), asyncio.get_running_loop()
     kinds = beginnings()
     hellos = {channel: hello(channel) for channel in (MEMBERSHIP, LINKS)}
@@ -231,7 +231,7 @@ async def attacking(command: Sequence[str]) -> AsyncIterator[None]:
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
     try:
         assert process.stdout is not None
-        await process.stdout.readline()  # it holds what it wants to hold
+        await process.stdout.readline()  # the attacker has opened its connections
         yield
     finally:
         process.kill()
@@ -242,7 +242,7 @@ async def attacking(command: Sequence[str]) -> AsyncIterator[None]:
 
 
 async def asking(asked: Asked, seconds: float, into: list[float]) -> None:
-    """Ask at a steady rate, whatever becomes of the asks before."""
+    """Ask at a steady rate without waiting for replies."""
     loop = asyncio.get_running_loop()
 
     async def one(number: int) -> None:
@@ -263,7 +263,7 @@ def load(asks: list[float], lags: list[float]) -> Load:
 
 
 async def measured(address: str, host: str, seconds: float, rounds: int, attacker: Sequence[str]) -> dict[str, object]:
-    """Ask in turns without and with the attack that the command `attacker` is."""
+    """Ask in alternating periods without and with the command `attacker` running."""
     asks: dict[bool, list[float]] = {False: [], True: []}
     lags: dict[bool, list[float]] = {False: [], True: []}
     async with Node(cluster="storms", listen=f"{host}:0", discovery=[Seeds([address])], hosts=[]) as node:
@@ -273,7 +273,7 @@ async def measured(address: str, host: str, seconds: float, rounds: int, attacke
         for _ in range(rounds):
             for attacked in (False, True):
                 async with attacking(attacker) if attacked else contextlib.nullcontext():
-                    await asyncio.sleep(1.0)  # what the attacker has left ends
+                    await asyncio.sleep(1.0)  # lets the attacker's connections close
                     await asked.lags()
                     await asking(asked, seconds, asks[attacked])
                     lags[attacked] += await asked.lags()
@@ -289,14 +289,14 @@ async def measured(address: str, host: str, seconds: float, rounds: int, attacke
 
 
 def role(host: Host | None, *words: str) -> list[str]:
-    """Return the command that runs a part of this on one of the hosts, or here."""
+    """Return the command that runs one role, on a host or locally."""
     command = [sys.executable, "-m", MODULE, *words]
     return command if host is None else host.command(*command)
 
 
 @contextlib.contextmanager
 def hosts() -> Iterator[tuple[Host | None, Host | None, Host | None]]:
-    """Give hosts to who is asked, who asks and who attacks, or none where that cannot be."""
+    """Provide hosts for the callee, the caller and the attacker, or none without network namespaces."""
     if why_not() is not None:
         yield None, None, None
         return

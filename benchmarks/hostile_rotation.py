@@ -29,14 +29,14 @@ LIMIT = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What a rotation did.
+    """The results of a rotation.
 
     Attributes:
-        asks: How many were answered rightly.
-        failed: How many were not.
+        asks: Asks that were answered correctly.
+        failed: All other asks.
         evicted: Members that were lost.
-        suspected: Members that were suspected, and refuted it.
-        seconds: From the first step until all had taken the last.
+        suspected: Members that refuted a suspicion.
+        seconds: From the first step until all nodes had applied the last.
     """
 
     asks: int
@@ -52,7 +52,7 @@ class Echo(Actor):
 
 
 async def _followed(nodes: list[Node], secret: Secret) -> None:
-    """Return when each node has taken in what the file holds."""
+    """Wait until each node has loaded the file's keys."""
     wanted = secret.signing.id, tuple(key.id for key in secret.keys)
     async with asyncio.timeout(LIMIT):
         while any((node._trust.signing, node._trust.accepted) != wanted for node in nodes):  # noqa: ASYNC110

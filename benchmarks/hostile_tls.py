@@ -46,7 +46,7 @@ from ringcast.security.trust import Trust, explained
 __all__ = ["LIMIT", "Attempt", "Figures", "matrix"]
 
 LIMIT = 3.5
-"""Seconds in which each has to be refused."""
+"""Seconds within which each peer must be refused."""
 
 PATIENCE = 30.0
 """Seconds after which a peer counts as left waiting."""
@@ -56,11 +56,11 @@ HOUR = 3600.0
 _REDIAL = "it is to be dialled anew"
 
 Shown = Callable[[bytes], ssl.SSLContext]
-"""One end of TLS, for a channel."""
+"""Creates the TLS context for a channel."""
 
 
 class Echo(Actor):
-    """Somebody to talk to."""
+    """An actor for test calls."""
 
     async def say(self, what: int) -> int:
         return what
@@ -68,14 +68,14 @@ class Echo(Actor):
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One try to get in.
+    """One connection attempt.
 
     Attributes:
-        name: Who tried.
-        channel: On which channel, or at which of the node's own dials.
-        refused: Whether it got nothing.
+        name: The kind of peer.
+        channel: The channel, or the kind of outgoing connection.
+        refused: Whether the peer got nothing but a refusal.
         seconds: From the first byte to the end of the connection.
-        words: What it was told, or what the node says of it.
+        words: The reason that the peer received or the node reported.
     """
 
     name: str
@@ -90,10 +90,10 @@ class Figures:
     """The whole matrix.
 
     Attributes:
-        attempts: All that was tried.
-        accepted: Who belongs there, and was taken.
-        decoded: What reached the decoders of messages between actors while strangers tried.
-        is_untouched: Whether the node's view and its links are what they were.
+        attempts: All attempts.
+        accepted: The authorized peer's successful attempts.
+        decoded: The input that reached the actor message decoders during the attempts.
+        is_untouched: Whether the node's view and links are unchanged.
     """
 
     attempts: tuple[Attempt, ...]
@@ -103,7 +103,7 @@ class Figures:
 
     @property
     def is_met(self) -> bool:
-        """Whether all were refused in time, and the one that belongs there was not."""
+        """Whether all unauthorized peers were refused in time, and the authorized peer was accepted."""
         return (
             all(attempt.refused and attempt.seconds <= LIMIT for attempt in self.attempts)
             and not any(attempt.refused for attempt in self.accepted)
@@ -114,12 +114,12 @@ class Figures:
 
 @dataclass(frozen=True, slots=True)
 class Stranger:
-    """Who dials.
+    """A peer that connects to the node.
 
     Attributes:
-        name: What is wrong with it.
-        context: Its end of TLS, for a channel.
-        says: The node that it says to be.
+        name: Describes the peer's defect.
+        context: Creates the peer's TLS context for a channel.
+        says: The node id that the peer claims.
     """
 
     name: str
@@ -127,11 +127,11 @@ class Stranger:
     says: Member
 
 
-# ---- who tries -----------------------------------------------------------------------------------
+# ---- peers --------------------------------------------------------------------------------
 
 
-def gullible(context: ssl.SSLContext | None) -> ssl.SSLContext:
-    """Let the context believe anybody: what is refused is then refused by the node."""
+def unverified(context: ssl.SSLContext | None) -> ssl.SSLContext:
+    """Turn off the context's verification, so that any refusal comes from the node."""
     assert context is not None
     context.verify_mode = ssl.CERT_NONE
     return context
@@ -141,7 +141,7 @@ def bare(channel: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.set_alpn_protocols([ALPN[channel]])
-    return gullible(context)
+    return unverified(context)
 
 
 def of_tls_1_2(context: ssl.SSLContext) -> ssl.SSLContext:
@@ -155,7 +155,7 @@ def without_alpn(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 def strangers(secret: Secret, victim: Node, other: Node) -> tuple[Stranger, ...]:
-    """Return one that belongs there, and eight that do not; two of them say to be the member `other`."""
+    """Return one authorized peer and eight unauthorized ones, two of which claim to be the member `other`."""
     now = time.time()
     me = Member("stranger", "127.0.0.1:9", incarnation=int(now * 1000))
     member = next(member for member in victim.members if member.id == other.id)
@@ -166,10 +166,10 @@ def strangers(secret: Secret, victim: Node, other: Node) -> tuple[Stranger, ...]
         of: Secret = secret, cluster: str = CLUSTER, node_id: str = me.id
     ) -> Callable[[bytes], ssl.SSLContext]:
         trust = Trust.found(of.render().encode(), cluster, node_id=node_id)
-        return lambda channel: gullible(trust.dialling(channel))
+        return lambda channel: unverified(trust.dialling(channel))
 
     def showing(leaf: Leaf) -> Shown:
-        return lambda channel: gullible(client_side(leaf, authority.certificate(), ALPN[channel]))
+        return lambda channel: unverified(client_side(leaf, authority.certificate(), ALPN[channel]))
 
     return (
         Stranger("a member", trusting(), me),
@@ -184,14 +184,14 @@ def strangers(secret: Secret, victim: Node, other: Node) -> tuple[Stranger, ...]
     )
 
 
-# ---- how they try --------------------------------------------------------------------------------
+# ---- attempts --------------------------------------------------------------------------------
 
 
 def packed(value: object) -> bytes:
     return framed(cast("bytes", cast(Any, msgpack).packb(value)))
 
 
-def words_of_a_node(stranger: Stranger, victim: Node) -> bytes:
+def link_request(stranger: Stranger, victim: Node) -> bytes:
     """Return a hello as the node expects it, and a request behind it."""
     hello = victim._parts.peers._hello(victim.id)
     changes = {
@@ -204,32 +204,32 @@ def words_of_a_node(stranger: Stranger, victim: Node) -> bytes:
     return packed({**hello, **changes}) + packed(request)
 
 
-def words_of_a_membership(stranger: Stranger) -> bytes:
+def membership_request(stranger: Stranger) -> bytes:
     """Return an exchange that a member would answer."""
     sender = Claim(stranger.says.id, stranger.says.address, stranger.says.incarnation)
     return framed(MembershipCodec(CLUSTER).encode(Envelope(sender, Exchange(wants_reply=True), ())))
 
 
 def answer_to_a_node(frame: bytes) -> tuple[bool, str]:
-    """Return whether a frame of an answer is a refusal, and in which words."""
+    """Return whether a reply frame is a refusal, and its reason."""
     answer = cast("dict[str, Any]", cast(Any, msgpack).unpackb(frame))
-    return "refused" in answer, str(answer.get("refused", "it was taken for a member"))
+    return "refused" in answer, str(answer.get("refused", "the peer was accepted as a member"))
 
 
 def answer_to_a_membership(frame: bytes) -> tuple[bool, str]:
     envelope = MembershipCodec(CLUSTER).decode(frame)
     assert isinstance(envelope, Envelope)
-    return isinstance(envelope.message, Refused), f"it was answered: {type(envelope.message).__name__}"
+    return isinstance(envelope.message, Refused), f"the peer was answered: {type(envelope.message).__name__}"
 
 
 async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Attempt:
-    """Dial, shake hands, speak, and read until the node closes."""
+    """Connect, finish the handshake, send, and read until the node closes the connection."""
     host, port = split_address(victim.address)
-    said = words_of_a_node(stranger, victim) if channel == LINKS else words_of_a_membership(stranger)
+    said = link_request(stranger, victim) if channel == LINKS else membership_request(stranger)
     understood = answer_to_a_node if channel == LINKS else answer_to_a_membership
     started = time.perf_counter()
     writer: asyncio.StreamWriter | None = None
-    refused, words = True, "it closed the connection"
+    refused, words = True, "the node closed the connection"
     try:
         async with asyncio.timeout(PATIENCE):
             reader, writer = await streams.dialled(host, port, stranger.context(channel), preamble(channel))
@@ -239,7 +239,7 @@ async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Atte
     except asyncio.IncompleteReadError:
         pass
     except TimeoutError:
-        refused, words = False, "it was left waiting"
+        refused, words = False, "the peer was left waiting"
     except OSError as error:
         words = explained(error)
     finally:
@@ -249,12 +249,12 @@ async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Atte
 
 
 class Impostor:
-    """Waits to be dialled, and shows a client's credential as if it were a node's.
+    """A server that presents a client's credential as if it were a node's.
 
     Attributes:
-        address: Where it listens.
+        address: The listening address.
         seconds: How long the last connection lasted.
-        heard: Bytes that it was told, TLS done.
+        heard: Bytes received after the TLS handshake.
     """
 
     def __init__(self, secret: Secret) -> None:
@@ -285,7 +285,7 @@ class Impostor:
             started = time.perf_counter()
             channel = channel_of(await loop.sock_recv(connection, PREAMBLE_BYTES))
             assert channel is not None
-            context = gullible(server_side(self._leaf, self._believed, ALPN[channel]))
+            context = unverified(server_side(self._leaf, self._believed, ALPN[channel]))
             try:
                 reader, writer = await streams.accepted(connection, context)
                 self.heard += len(await reader.read())
@@ -320,7 +320,7 @@ async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attemp
 
 
 async def dial_for_a_cluster(secret: Secret) -> Attempt:
-    """Have a node dial an impostor that somebody has named as a seed."""
+    """Have a node dial an impostor as its seed."""
     async with Impostor(secret) as impostor:
         node = Node(cluster=CLUSTER, secret=secret.render().encode(), discovery=[Seeds([impostor.address])])
         refused, words = False, "it joined"
@@ -333,7 +333,7 @@ async def dial_for_a_cluster(secret: Secret) -> Attempt:
 
 
 async def an_actor_of(owner: Node, caller: Node) -> Echo:
-    """Return one, as the caller sees it, that lives on the owner."""
+    """Return the caller's ref to an actor that lives on the owner."""
     for number in range(1000):
         ref = caller.ref(Echo, number)
         if (await caller.locate(ref)).id == owner.id:
@@ -341,11 +341,11 @@ async def an_actor_of(owner: Node, caller: Node) -> Echo:
     raise AssertionError("the node owns nothing")
 
 
-# ---- what becomes of it ----------------------------------------------------------------------------
+# ---- results --------------------------------------------------------------------------------
 
 
 class Decoders:
-    """Counts what reaches the decoders of messages between actors; they work as ever."""
+    """Counts the input of the actor message decoders, without changing their behaviour."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -376,12 +376,12 @@ async def two_nodes(secret: Secret, config: NodeConfig) -> AsyncIterator[tuple[N
         Node(cluster=CLUSTER, secret=data, discovery=[Seeds([victim.address])]) as other,
     ):
         await asyncio.gather(victim.wait_for_members(2, PATIENCE), other.wait_for_members(2, PATIENCE))
-        await _acquainted(victim)
+        await _wait_until_linked(victim)
         yield victim, other
 
 
-async def _acquainted(node: Node) -> None:
-    """Wait until a node and the other one are connected, and have said what members say to each other at first."""
+async def _wait_until_linked(node: Node) -> None:
+    """Wait until two nodes are connected and have exchanged their initial messages."""
     before = -1.0
     while not node.stats()["links_up"] or node.stats()["frames_received"] != before:
         before = node.stats()["frames_received"]
@@ -409,7 +409,7 @@ async def matrix(config: NodeConfig | None = None) -> Figures:
 
 async def main() -> int:
     figures = await matrix()
-    table = Table("who", "channel", "refused", "after", "in which words", show_lines=False)
+    table = Table("who", "channel", "refused", "after", "reason", show_lines=False)
     for attempt in (*figures.accepted, *sorted(figures.attempts, key=lambda attempt: attempt.channel)):
         refused = "refused" if attempt.refused else "taken"
         table.add_row(attempt.name, attempt.channel, refused, f"{attempt.seconds * 1000:.1f} ms", attempt.words)
@@ -418,7 +418,7 @@ async def main() -> int:
         ours = [attempt for attempt in figures.attempts if attempt.channel == channel.decode()]
         held = sum(attempt.refused and attempt.seconds <= LIMIT for attempt in ours)
         print(f"channel {channel.decode()}: refused {held} of {len(ours)}, each within {LIMIT} s")
-    print(f"decoded of what they sent: {figures.decoded}; view and links untouched: {figures.is_untouched}")
+    print(f"input that reached a decoder: {figures.decoded}; view and links untouched: {figures.is_untouched}")
     return 0 if figures.is_met else 1
 
 

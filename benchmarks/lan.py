@@ -43,14 +43,14 @@ LIMIT = 30.0
 
 @dataclass(frozen=True)
 class Found:
-    """What the LAN did.
+    """The results of the LAN scenario.
 
     Attributes:
-        seconds: From when the last of the four began to start its node until all had all four in their views.
-        decoded: Whose envelopes and hellos the four's decoders were given, beyond the four's own.
-        refused: What the fifth was told when it named the four as seeds.
-        unguarded: What a node without a secret is told when it wants to listen on the LAN.
-        strangers: Datagrams and connections of strangers that the four counted.
+        seconds: From the start of the last member until every view had all four.
+        decoded: Non-members whose envelopes or hellos reached a member's decoders.
+        refused: The error of the host with another secret, which used the members as seeds.
+        unguarded: The error of a node that tried to listen on the LAN without a secret.
+        strangers: Unauthenticated datagrams and connections that the members counted.
     """
 
     seconds: float
@@ -64,7 +64,7 @@ class Found:
 
 
 async def member(secret: str, until: str) -> None:
-    """Be one of the four; print views, and at the end whose bytes were decoded."""
+    """Run a member. Print its views and, at the end, the senders of the data that it decoded."""
     decoded: set[str] = set()
     decode, hello = Codec.decode, Connection._batch
 
@@ -98,7 +98,7 @@ async def member(secret: str, until: str) -> None:
 
 
 async def outsider(secret: str, until: str) -> None:
-    """Have another secret: first be seen by multicast, then knock at the four's ports."""
+    """Run a node with another secret, which announces itself and then connects to the members."""
     async with Node(cluster=CLUSTER, listen=f"0.0.0.0:{PORT}", secret=secret, discovery=[Zeroconf()]) as node:
         await asyncio.sleep(float(until))
         alone = len(node.members)
@@ -112,7 +112,7 @@ async def outsider(secret: str, until: str) -> None:
 
 
 async def stranger(secret: str, until: str) -> None:
-    """Have no secret: try to be a node, then speak to the four in clear, well-formed and not."""
+    """Try to start a node without a secret, then send valid and invalid plaintext to the members."""
     try:
         Node(cluster=CLUSTER, listen=f"0.0.0.0:{PORT}", discovery=[])
         answer = "made"
@@ -142,10 +142,10 @@ ROLES = {"member": member, "outsider": outsider, "stranger": stranger}
 
 
 class Process:
-    """A role on a host; what it printed is kept."""
+    """Runs a role on a host, and records its output."""
 
     def __init__(self, host: Host, role: str, secret: Path, until: float) -> None:
-        """Start it."""
+        """Start the process."""
         words = (sys.executable, "-m", "benchmarks.lan", role, str(secret), str(until))
         self.lines: list[dict[str, Any]] = []
         self.process = subprocess.Popen(host.command(*words), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -166,11 +166,11 @@ class Process:
         self.errors = self.process.stderr.read()
 
     def members(self) -> list[str]:
-        """Return whom it saw last."""
+        """Return the members of the last reported view."""
         return self.lines[-1].get("members", []) if self.lines else []
 
     def close(self) -> None:
-        """Wait for its end, and let its pipes go."""
+        """Wait for the process to exit, and close its pipes."""
         self.process.wait(LIMIT)
         self._reader.join(LIMIT)
         self._complainer.join(LIMIT)
@@ -180,7 +180,7 @@ class Process:
         self.process.stderr.close()
 
     def end(self) -> dict[str, Any]:
-        """Wait for its end; return its last words."""
+        """Wait for the process to exit, and return its final report."""
         self.close()
         if self.process.returncode or not self.lines:
             raise RuntimeError(f"a host ended with {self.process.returncode}: {self.errors[-2000:]}")
@@ -201,7 +201,7 @@ def started(hosts: Sequence[Host], role: str, secret: Path, until: float = 0.0) 
 
 
 def measured() -> Found:
-    """Make the LAN, run everybody on it, and return what happened."""
+    """Create the LAN, run all roles, and return the results."""
     with tempfile.TemporaryDirectory() as folder, lan(MEMBERS + 2) as hosts:
         ours, theirs = Path(folder, "ours"), Path(folder, "theirs")
         for path in (ours, theirs):
@@ -216,7 +216,7 @@ def measured() -> Found:
             seconds = max(one.lines[-1]["at"] for one in four) - max(one.lines[0]["starting"] for one in four)
             with started(hosts[4:5], "outsider", theirs, 3.0) as fifth, started(hosts[5:], "stranger", theirs) as sixth:
                 refused, unguarded = fifth[0].end(), sixth[0].end()
-            assert refused["members"] == 1, "the fifth found somebody"
+            assert refused["members"] == 1, "the host with another secret found a peer"
             for one in four:
                 one.process.terminate()
             last = [one.end() for one in four]
@@ -232,7 +232,7 @@ def measured() -> Found:
 
 
 def main() -> None:
-    """Run a role, or all of it."""
+    """Run one role, or the whole scenario."""
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("role", nargs="?", choices=ROLES)
     options.add_argument("secret", nargs="?", default="")

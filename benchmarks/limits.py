@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class Framed(asyncio.Protocol):
-    """Frames with a length before them; those of one tick leave in one write."""
+    """Length-prefixed frames. The frames of one loop iteration are sent in one write."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -194,7 +194,7 @@ async def crowd(count: int, connections: int, port: int) -> Measurement:
 
 
 class Box(Generic[T]):
-    """The least an in-process mailbox can be: a deque, a future to wake up by, one coroutine."""
+    """A minimal in-process mailbox: a deque, a wake-up future and one coroutine."""
 
     def __init__(self, handler: Callable[[T], Awaitable[None]]) -> None:
         self._queue: deque[T] = deque()
@@ -247,7 +247,7 @@ async def told(count: int) -> Measurement:
 
 
 async def asked(work: str, count: int) -> Measurement:
-    """P2 and P3: with a reply. Written out, since a call more would count here."""
+    """P2 and P3: with a reply. Inlined, because an extra call would show in the result."""
     new_future = asyncio.get_running_loop().create_future
 
     async def answer(message: tuple[int, asyncio.Future[int]]) -> None:

@@ -38,7 +38,7 @@ def why_not() -> str | None:
 
 @contextlib.contextmanager
 def lan(count: int) -> Iterator[Sequence[Host]]:
-    """Make a bridge with so many hosts, 10.77.0.1 and on; remove everything at the end."""
+    """Create a bridge with hosts numbered from 10.77.0.1, and remove everything at the end."""
     stem = f"rc{os.getpid()}"
     switch = f"{stem}s"
     hosts = [Host(f"{stem}h{number}", f"10.77.0.{number}") for number in range(1, count + 1)]

@@ -39,13 +39,13 @@ from .workloads import (
 
 CLUSTER = "benchmarks"
 WITH_TLS = "EMHK"
-"""The first letters of the works whose nodes speak TLS; clients always do."""
+"""The first letters of the workloads whose nodes use TLS. Clients always use it."""
 CONNECTING = 32
 """How many clients of K1 connect at a time."""
 
 
 def resident_bytes() -> int:
-    """Return this process's resident set; Linux says it in pages."""
+    """Return this process's resident set size in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -73,7 +73,7 @@ async def told(ref: Simple, work: str, count: int) -> Measurement:
 
 
 async def activated(node: Node, cls: type[Simple], count: int) -> Measurement:
-    """S1: the first ask of each of `count` actors, and what they leave resident."""
+    """S1: the first ask to each of `count` actors, and their resident memory."""
     for i in range(100):
         await node.ref(cls, f"warm-{i}").count()
     gc.collect()
@@ -86,7 +86,7 @@ async def activated(node: Node, cls: type[Simple], count: int) -> Measurement:
 
 
 async def small_asks(ref: Simple, count: int) -> Measurement:
-    """R1 and I1, and of M1 what is timed."""
+    """R1, I1 and the timed part of M1."""
     return await sequential(lambda i: ref.echo_id(payload(i)), count)
 
 
@@ -212,7 +212,7 @@ async def measured(node: Node, work: str, cls: type[Simple], count: int) -> Meas
 async def caller(
     work: str, handlers: list[str], count: int, server_address: str | None, *, is_encrypted: bool = True
 ) -> None:
-    """Measure from a node that hosts everything itself, or, given a server, nothing."""
+    """Measure from a node that hosts all actors or, given a server, none."""
     discovery = [Seeds([server_address])] if server_address else []
     hosts: list[str] | None = [] if server_address else None
     async with Node(cluster=CLUSTER, discovery=discovery, hosts=hosts, tls=is_encrypted) as node:

@@ -32,16 +32,16 @@ CLUSTER = "overload"
 FACTORS = (0.5, 1.0, 2.0, 5.0)
 LIMIT_S = 1.0
 WORK_S = 0.0003
-"""Of its processor that a handler takes, so that it is the server that has too much to do, and not the caller."""
+"""CPU seconds per handler call. Long enough that the server is the bottleneck, not the caller."""
 PAUSE_S = 0.02
 TICK_S = 0.005
 CALLERS = 64
-"""Who keep the actors busy while what they can take is measured."""
+"""The number of concurrent callers while capacity is measured."""
 BESIDE_S = 0.02
 
 GOODPUT = 0.8
 MEMORY_MB = 128.0
-"""What either process may grow by."""
+"""The allowed memory growth of each process."""
 STARVING_S = 0.25
 """The 99th percentile of the asks to an actor that is not overloaded."""
 
@@ -49,7 +49,7 @@ _handled = [0]
 
 
 class Worker(Actor):
-    """What is overloaded."""
+    """The overloaded actor."""
 
     async def work(self, number: int) -> int:
         _handled[0] += 1
@@ -65,14 +65,14 @@ class Worker(Actor):
 
 
 class Idle(Actor):
-    """What stands beside it."""
+    """An actor on the same node that is not overloaded."""
 
     async def echo(self, number: int) -> int:
         return number
 
 
 class Gauge(Actor):
-    """Says how many messages the workers of its process have begun."""
+    """Reports how many messages the workers of its process have begun."""
 
     async def handled(self) -> int:
         return _handled[0]
@@ -80,12 +80,12 @@ class Gauge(Actor):
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """What is offered.
+    """The shape of the offered load.
 
     Attributes:
-        actors: How many share the load.
-        is_told: Tells, not asks.
-        is_slow: The handler waits, so what it can take is no matter of the processor.
+        actors: The number of actors that share the load.
+        is_told: Whether the load is tells instead of asks.
+        is_slow: Whether the handler waits, so that capacity does not depend on the CPU.
     """
 
     name: str
@@ -105,13 +105,13 @@ SCENARIOS = (
 
 @dataclass(slots=True)
 class Outcome:
-    """What became of the load of one run; times in seconds.
+    """The results of one run. Times are in seconds.
 
     Attributes:
-        goodput: A second: asks answered, told messages handled.
-        beside: Of the asks to the actor beside.
-        lost: Told messages that were accepted and never handled.
-        grown_mb: By process, what was resident beyond what was at the beginning, at most.
+        goodput: Asks answered or tells handled per second.
+        beside: Latency of the asks to the `Idle` actor.
+        lost: Tells that were accepted and never handled.
+        grown_mb: The peak growth of resident memory, by process.
     """
 
     factor: float
@@ -146,7 +146,7 @@ async def server() -> None:
 
 
 def messages(node: Node, scenario: Scenario) -> list[Callable[[int], Awaitable[object]]]:
-    """Return one way to send for each actor."""
+    """Return a send function for each actor."""
     refs = [node.ref(Worker, f"{scenario.name}-{i}") for i in range(scenario.actors)]
     methods = [ref.rest if scenario.is_slow else ref.work for ref in refs]
     if not scenario.is_told:
@@ -159,7 +159,7 @@ def messages(node: Node, scenario: Scenario) -> list[Callable[[int], Awaitable[o
 
 
 async def capacity(node: Node, scenario: Scenario, seconds: float) -> float:
-    """Return how many a second the actors take from as many callers as keep them busy."""
+    """Return the messages per second that the actors handle when saturated."""
     asked = Scenario(scenario.name, scenario.actors, False, scenario.is_slow)
     calls, done = messages(node, asked), 0
     until = time.monotonic() + seconds
@@ -177,7 +177,7 @@ async def capacity(node: Node, scenario: Scenario, seconds: float) -> float:
 
 
 async def offer(node: Node, scenario: Scenario, rate: float, seconds: float, pid: int, outcome: Outcome) -> None:
-    """Offer `rate` messages a second, and note what becomes of each."""
+    """Offer `rate` messages per second, and record each outcome."""
     calls = messages(node, scenario)
     pending: set[asyncio.Task[None]] = set()
 
@@ -245,7 +245,7 @@ async def handled_by(node: Node) -> int:
 
 
 async def settled(node: Node) -> int:
-    """Return how many they have begun when they begin no more."""
+    """Return the number of messages begun, once that number stops growing."""
     before, now = -1, await handled_by(node)
     while now != before:
         await asyncio.sleep(0.5)
@@ -254,7 +254,7 @@ async def settled(node: Node) -> int:
 
 
 async def measured(scenario: Scenario, seconds: float, address: str, pid: int) -> tuple[float, list[Outcome]]:
-    """Return what a scenario can take, and what came of each factor."""
+    """Return a scenario's capacity, and the outcome at each load factor."""
     config = NodeConfig(ask_timeout=LIMIT_S)
     node = Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], tls=False, config=config)
     async with node:
@@ -306,7 +306,7 @@ HEADS = (
 
 
 def main(args: list[str]) -> int:
-    """Measure, and show."""
+    """Measure, and print the results."""
     names = [scenario.name for scenario in SCENARIOS]
     parser = argparse.ArgumentParser(prog="python -m benchmarks overload", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"any of {', '.join(names)}; default all")
@@ -325,9 +325,9 @@ def main(args: list[str]) -> int:
         lines += rows(scenario, most, outcomes)
     table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
     aims = (
-        f"Targets: at {max(FACTORS):g} times what the actors take, goodput at least {GOODPUT} of the best; either "
-        f"process grows by at most {MEMORY_MB:.0f} MB; what is accepted is answered within {LIMIT_S:g} s; nothing is "
-        f"lost in silence; asks to another actor of the node take at most {STARVING_S * 1e3:.0f} ms (p99)."
+        f"Targets: at {max(FACTORS):g} times the actors' capacity, goodput at least {GOODPUT} of the best; either "
+        f"process grows by at most {MEMORY_MB:.0f} MB; accepted asks are answered within {LIMIT_S:g} s; nothing is "
+        f"lost silently; asks to another actor of the node take at most {STARVING_S * 1e3:.0f} ms (p99)."
     )
     text = f"### Overload, {options.seconds:g} s each\n\n{table}\n\n{aims}"
     if options.page:

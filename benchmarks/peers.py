@@ -29,12 +29,12 @@ LIMIT_S = 90
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """One of them.
+    """Another actor system.
 
     Attributes:
-        packages: What its environment holds; none for Erlang.
-        python: The least version that they run on.
-        share: Of the benchmarks' numbers of messages: the slow ones would take minutes.
+        packages: The packages of its environment; none for Erlang.
+        python: The oldest Python that the packages support.
+        share: The fraction of each workload to run, because slow systems would take minutes.
     """
 
     name: str
@@ -60,16 +60,18 @@ def absent(peer: Peer) -> str | None:
     if not (SCRIPTS / "run_all.py").is_file():
         return "its script is not beside the checkout (shared/bench, or RINGCAST_PEER_SCRIPTS)"
     if peer.packages:
-        return None if (HOME / peer.name / "bin" / "python").exists() else "it has no environment: `make peers`"
+        return (
+            None if (HOME / peer.name / "bin" / "python").exists() else "the peer has no environment: run `make peers`"
+        )
     missing = [name for name in ("erl", "erlc", "epmd") if shutil.which(name) is None]
     return f"{', '.join(missing)} not on the path (erlang-base)" if missing else None
 
 
 def measure(peer: Peer, work: str, unit: str, scale: str) -> float:
-    """Run a peer's workload once, in fresh processes; return it in the row's unit.
+    """Run a peer's workload once in fresh processes, and return the result in the row's unit.
 
     Raises:
-        RuntimeError: With what it said, if it has no result.
+        RuntimeError: If there is no result; the text is the peer's output.
     """
     share = float(scale) * peer.share
     scaled = {} if share == 1 else {"PEERS_SCALE": f"{share:g}"}

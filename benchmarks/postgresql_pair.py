@@ -27,12 +27,12 @@ __all__ = ["Pair", "pgbouncer", "postgresql_pair", "said"]
 
 @dataclass
 class Pair:
-    """Two servers.
+    """A primary and its synchronous standby.
 
     Attributes:
-        primary: Takes writes, and acknowledges none that the standby has not written to its disk.
-        standby: Has all that was acknowledged; takes no writes until it is promoted.
-        address: What ``store=`` takes: both hosts, the standby first.
+        primary: Acknowledges a write only after the standby has it on disk.
+        standby: Accepts no writes until it is promoted.
+        address: The value for ``store=``: both hosts, the standby first.
     """
 
     primary: Server
@@ -45,7 +45,7 @@ class Pair:
 
 
 def said(server: Server, query: str) -> str:
-    """Return what a server answers to a query, as text."""
+    """Run a query, and return its result as text."""
     command = ["psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", server.address, "-c", query]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -78,13 +78,13 @@ def postgresql_pair(*, install: bool = False) -> Iterator[Pair]:
             "port": port,
             "listen_addresses": "127.0.0.1",
             "unix_socket_directories": folder,
-            "cluster_name": "standby",  # under which it asks for the primary's log
-            "fsync": "off",  # it begins by syncing all of the copy; no plug is pulled here
+            "cluster_name": "standby",  # the name under which the standby replicates
+            "fsync": "off",  # skips the initial sync of the whole copy; no test cuts the power
         }
         command = [primary.command[0], "-D", str(data)]
         command += [part for name, value in options.items() for part in ("-c", f"{name}={value}")]
         address = primary.address.replace(str(primary.port), str(port))
-        standby = Server(address, port, command, folder / "log", primary.user, primary.goodbye)
+        standby = Server(address, port, command, folder / "log", primary.user, primary.stop_signal)
         standby.start()
         try:
             _wait_until_ready(programs, port)
@@ -102,15 +102,15 @@ def postgresql_pair(*, install: bool = False) -> Iterator[Pair]:
 
 @contextmanager
 def pgbouncer(server: Server, mode: str, *, install: bool = False) -> Iterator[Server]:
-    """Run a PgBouncer before a server.
+    """Run PgBouncer in front of a server.
 
     Args:
-        server: A PostgreSQL.
-        mode: ``session`` or ``transaction``: for how long a client has a connection of the server's.
-        install: Install it if it is absent.
+        server: A PostgreSQL server.
+        mode: The pool mode, ``session`` or ``transaction``.
+        install: Whether to install PgBouncer if it is missing.
 
     Raises:
-        NoServer: If it is not on this machine.
+        NoServer: If PgBouncer is not installed.
     """
     program = _program("pgbouncer", "pgbouncer", Path("/usr/sbin"), install)
     with _folder(server.user) as folder:
@@ -127,4 +127,4 @@ def pgbouncer(server: Server, mode: str, *, install: bool = False) -> Iterator[S
         try:
             yield bouncer
         finally:
-            bouncer.kill()  # it would wait for its clients
+            bouncer.kill()  # a graceful stop would wait for the clients

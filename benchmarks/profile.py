@@ -33,7 +33,7 @@ __all__ = ["Probe", "Split", "main"]
 WORKS = ("L1", "L2", "L3", "R1", "R2", "R3")
 DEFAULT = ("L2", "R2")
 FOLLOWS = {"server": "mailbox", "caller": "reply"}
-"""By process: the step in which the time of the unpacker is noticed."""
+"""The step to which the sampler attributes the unpacker's time, by process."""
 FRAMES = 32
 ROUNDS = 500
 
@@ -42,11 +42,11 @@ Parts: TypeAlias = tuple[float, float, dict[str, float]]
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """What one operation takes of one process: microseconds of its core, and the parts of the steps.
+    """One process's CPU microseconds per operation, and each step's share.
 
     Attributes:
-        probes_us: What the sampler took in the sampled run.
-        wall_us: How long the bare run took, for each operation.
+        probes_us: The sampler's overhead.
+        wall_us: Elapsed time per operation without sampling.
     """
 
     process: str
@@ -69,7 +69,7 @@ class Probe(Actor):
         self._since = time.process_time()
 
     async def end(self) -> Parts:
-        """Return the seconds of a core since then: all, and the sampler's; and the steps' parts."""
+        """Return the total and the sampler's CPU seconds since `begin`, and each step's share."""
         used = time.process_time() - self._since
         if self._sampler is None:
             return used, 0.0, {}
@@ -93,7 +93,7 @@ async def _divided(
 
 
 async def profiled(work: str, handler: str, scale: float, address: str | None) -> list[Split]:
-    """Run a work bare, then sampled; return one split for each process."""
+    """Run a workload without and with sampling, and return a `Split` for each process."""
     discovery, hosts = ([Seeds([address])], list[str]()) if address else ([], None)
     count = count_of(work, scale)
     async with Node(cluster=CLUSTER, discovery=discovery, hosts=hosts, tls=False) as node:
@@ -118,7 +118,7 @@ async def profiled(work: str, handler: str, scale: float, address: str | None) -
 
 
 async def _unpacking(node: Node, work: str, cls: type[Simple]) -> dict[str, float]:
-    """Return what the unpacker takes for one frame that each process gets, in us, timed by itself."""
+    """Return the microseconds that each process needs to unpack one frame, timed separately."""
     link = node._parts.peers.link((await node.locate(node.ref(cls, work))).id)
     frames: dict[str, list[Any]] = {"server": [wire.REQUEST, 1 << 28, 5, work, 30_000, 3, payload(7)]}
     if work != "R3":
@@ -137,8 +137,8 @@ async def _unpacking(node: Node, work: str, cls: type[Simple]) -> dict[str, floa
 
 
 def shown(work: str, columns: dict[str, Split]) -> str:
-    """Return a page's table: a line a step, a column a handler and process."""
-    heads = ("step", *columns, "what that is")
+    """Return a Markdown table with a row per step, and a column per handler and process."""
+    heads = ("step", *columns, "description")
     lines = [heads, ("---", *("---:" for _ in columns), "---")]
     lines += [
         (step, *(f"{split.cpu_us * split.steps.get(step, 0):.2f}" for split in columns.values()), what)
@@ -147,13 +147,13 @@ def shown(work: str, columns: dict[str, Split]) -> str:
     lines.append(("**all**", *(f"{split.cpu_us:.2f}" for split in columns.values()), "of a core"))
     lines.append(("passes", *(f"{split.wall_us:.2f}" for split in columns.values()), "seconds of the run / operations"))
     probes = (f"{split.probes_us:.2f}" for split in columns.values())
-    lines.append(("probes", *probes, "what the sampler took, in no line above"))
+    lines.append(("probes", *probes, "sampler overhead, not included above"))
     table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
     return f"### Where the time of {work} goes, us for each operation\n\n{table}"
 
 
 def main(args: list[str]) -> int:
-    """Profile the works that are named."""
+    """Profile the named workloads."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks profile", description=__doc__)
     parser.add_argument(
         "works", nargs="*", metavar="WORK", help=f"any of {' '.join(WORKS)}; default {' '.join(DEFAULT)}"

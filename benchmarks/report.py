@@ -14,7 +14,7 @@ from rich.table import Table
 from .row import BYTES_PER_ACTOR, HANDLERS, Row
 
 Cell: TypeAlias = tuple[str, ...]
-"""What a cell says, and what stands smaller below it."""
+"""A table cell's main text, followed by its detail lines."""
 
 HEADS = ("work", "unit", "limit", "simple", "ratio", "general", "ratio", "target", "met")
 TEXTS = ("work", "unit")
@@ -22,11 +22,11 @@ COLOURS = {"yes": "[green]yes", "no": "[red]no", "failed": "[red]failed"}
 
 
 def title(rounds: int) -> str:
-    return f"medians of {rounds} rounds; below, the least and the greatest" if rounds > 1 else "one round"
+    return f"medians of {rounds} rounds; below, the minimum and maximum" if rounds > 1 else "one round"
 
 
 def shown(values: list[float], digits: int) -> Cell:
-    """Return the median, and below it the least and the greatest."""
+    """Return a cell with the median, the minimum and the maximum."""
     if not values:
         return ("-",)
     low, middle, high = (f"{v:,.{digits}f}" for v in (min(values), statistics.median(values), max(values)))
@@ -34,7 +34,7 @@ def shown(values: list[float], digits: int) -> Cell:
 
 
 def compared(row: Row, handler: str) -> Cell:
-    """Return the ratio, and what else the runs of this handler told."""
+    """Return a cell with the ratio and the handler's other measurements."""
     ratio, size, beside = row.ratio(handler), row.bytes_per_actor(handler), row.beside_mb_s(handler)
     told = (
         f"{ratio:.2f}" if ratio is not None else None,
@@ -74,7 +74,7 @@ def table(rows: Sequence[Row], rounds: int) -> Table:
 
 
 def markdown(rows: Sequence[Row], rounds: int) -> str:
-    """Return the same table as a page has it, and the machine below."""
+    """Return the table as Markdown, followed by a description of the machine."""
     lines = [HEADS, tuple("---" if head in TEXTS else "---:" for head in HEADS)]
     lines += [tuple("<br>".join(cell) for cell in cells(row)) for row in rows]
     piped = "\n".join(f"| {' | '.join(line)} |" for line in lines)
@@ -82,7 +82,7 @@ def markdown(rows: Sequence[Row], rounds: int) -> str:
 
 
 def beside_peers(rows: Sequence[Row], absent: dict[str, str]) -> str:
-    """Return, for a page, what the peers reach in the same rounds: the median, and ringcast's simple handler in it."""
+    """Return a Markdown table of the peers' medians, each compared with ringcast's simple handler."""
     names = list(dict.fromkeys(name for row in rows for name in row.peers))
     lines = [("work", "unit", "ringcast", *names), ("---", "---", *("---:" for _ in ("ringcast", *names)))]
     for row in rows:
@@ -106,7 +106,7 @@ def beside_peers(rows: Sequence[Row], absent: dict[str, str]) -> str:
 
 
 def machine() -> str:
-    """Return what a number depends on, and nothing that names the machine."""
+    """Describe the hardware and software, without identifying the machine."""
     parts = [
         f"{platform.python_implementation()} {platform.python_version()}",
         *(f"{name} {version(name)}" for name in ("uvloop", "msgpack")),

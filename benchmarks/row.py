@@ -16,7 +16,7 @@ HANDLERS = ("simple", "general")
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """What is read off a measurement, and how it is shown."""
+    """Selects a value from a measurement, and formats it."""
 
     name: str
     read: Callable[[Measurement], float]
@@ -33,16 +33,15 @@ MB_S = Unit("MB/s", lambda m: m.rate * MIB / 1e6)
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One row: a workload, the limit it is held against, and what its handlers have to reach.
+    """One row: a workload, its baseline (*limit*) and its targets.
 
     Attributes:
-        pinned: Both processes on one core ("s"), on two ("p"), or wherever the kernel puts them ("").
-        alone: Each handler in a process that has done nothing else.
-        handlers: Which are measured.
-        target: Of the general handler: a least ratio for rates, a greatest for latencies; where there is no
-            limit, the value itself.
-        simple: The same of the simple one.
-        erlang: What the simple one has to be at least, in rates of Erlang.
+        pinned: Both processes on one core ("s"), on two ("p"), or unpinned ("").
+        alone: Whether each handler is measured in a fresh process.
+        handlers: The kinds of handler to measure.
+        target: The general handler's minimum ratio for rates, or maximum for latencies. Absolute without a baseline.
+        simple: The simple handler's target.
+        erlang: The simple handler's minimum rate, as a multiple of Erlang's.
     """
 
     name: str
@@ -57,12 +56,12 @@ class Work:
 
     @property
     def is_held_against_itself(self) -> bool:
-        """The limit is ringcast's own, and told first by the run that is held against it."""
+        """Whether the baseline is ringcast itself, reported first by the same run."""
         return self.limit == "I1"
 
     @property
     def is_held_against_clear(self) -> bool:
-        """The limit is ringcast without TLS, the same handler."""
+        """Whether the baseline is the same handler without TLS."""
         return self.limit is not None and self.limit[0] == "R"
 
     @property
@@ -72,7 +71,7 @@ class Work:
 
     @property
     def targets(self) -> dict[str, float]:
-        """By handler, of those that are measured and have one."""
+        """The target of each measured handler that has one."""
         targets = {"simple": self.simple, "general": self.target}
         return {name: target for name in self.handlers if (target := targets[name]) is not None}
 
@@ -81,7 +80,7 @@ class Work:
 
     @property
     def aim(self) -> str:
-        """What the targets say: one of them, or the simple handler's and the general one's."""
+        """The targets as text: one value, or the simple and the general handler's."""
         numbers = " and ".join(dict.fromkeys(f"{target:,g}" for target in self.targets.values()))
         return f"{'<=' if self.unit.is_latency else '>='} {numbers}" if numbers else ""
 
@@ -96,7 +95,7 @@ WORKS = (
     Work("R2", "T2", RATE, 0.9, 1.0, erlang=3.0),
     Work("R3", "T3", RATE, 0.5, 0.8, erlang=1.0),
     Work("R4", "T4", MB_S, 2.0, 2.0, erlang=1.0),
-    Work("S1", None, RATE, 120_000, 120_000, alone=True),  # the growth of a process tells what its actors take
+    Work("S1", None, RATE, 120_000, 120_000, alone=True),  # the process's growth gives the memory per actor
     Work("N1", "P3", RATE, None),
     Work("N2", "T2", RATE, None),
     Work("W1", "P2", RATE, None, handlers=("general",)),
@@ -116,7 +115,7 @@ BYTES_PER_ACTOR = 1024
 
 @dataclass(slots=True)
 class Row:
-    """What the rounds of one workload gave."""
+    """The measurements of one workload in all rounds."""
 
     work: Work
     limit: list[Measurement] = field(default_factory=list[Measurement])
@@ -134,13 +133,13 @@ class Row:
         return statistics.median(self.values(self.ours[handler])) / statistics.median(self.values(self.limit))
 
     def score(self, handler: str) -> float | None:
-        """Return what the target speaks of: the ratio, or where there is no limit the value itself."""
+        """Return the value to compare with the target: the ratio or, without a baseline, the measurement."""
         if self.work.limit:
             return self.ratio(handler)
         return statistics.median(self.values(self.ours[handler])) if self.ours[handler] else None
 
     def met(self) -> bool | None:
-        """Return whether all targets are reached, and not at the cost of what is beside; None without any to judge."""
+        """Return whether all targets are met without stalling large messages; None if there are no targets."""
         met: list[bool] = []
         for handler, target in self.work.targets.items():
             score, size, beside = self.score(handler), self.bytes_per_actor(handler), self.beside_mb_s(handler)
@@ -150,13 +149,13 @@ class Row:
             if size is not None:
                 met.append(size <= BYTES_PER_ACTOR)
             if beside is not None:
-                met.append(beside > 0)  # small asks are quick where the large messages stand still
+                met.append(beside > 0)  # fast small asks prove nothing if the large messages stall
         if (ahead := self.times_erlang()) is not None and self.work.erlang is not None:
             met.append(ahead >= self.work.erlang)
         return all(met) if met else None
 
     def times_erlang(self) -> float | None:
-        """Return the simple handler's rate in Erlang's, if both were measured."""
+        """Return the simple handler's rate divided by Erlang's, if both were measured."""
         theirs, own = self.peers.get("erlang"), self.values(self.ours["simple"])
         return statistics.median(own) / statistics.median(theirs) if theirs and own else None
 

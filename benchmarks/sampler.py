@@ -42,8 +42,8 @@ class Sampler:
         return self
 
     def stop(self) -> dict[str, float]:
-        """Return, by step, which part of the time was spent there."""
-        signal.signal(signal.SIGALRM, signal.SIG_IGN)  # first: one that is due would set the timer again
+        """Stop sampling, and return each step's share of the time."""
+        signal.signal(signal.SIGALRM, signal.SIG_IGN)  # first, because a pending signal would set the timer again
         signal.setitimer(signal.ITIMER_REAL, 0)
         steps: Counter[str] = Counter()
         for stack, weight in self._stacks.items():
@@ -52,7 +52,7 @@ class Sampler:
         return {step: weight / total for step, weight in steps.items()} if total else {LOOP: 1.0}
 
     def _arm(self) -> None:
-        """Not in even steps: the load has a rhythm, too."""
+        """Set the timer to a varying interval, to avoid aliasing with a periodic load."""
         signal.setitimer(signal.ITIMER_REAL, INTERVAL_S * self._random.uniform(0.5, 1.5))
 
     def _sample(self, _: int, frame: FrameType | None) -> None:

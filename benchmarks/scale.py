@@ -106,7 +106,7 @@ def _members(sizes: Sequence[int], measure: Callable[[int], Cost], name: str) ->
         for cost in costs
     ]
     heads = (
-        *("nodes", "messages /s each", "of the busiest", "bytes /s each", "a kill is known, s", "a view is, s"),
+        *("nodes", "messages /s each", "of the busiest", "bytes /s each", "kill to eviction, s", "view spread, s"),
         *("of a core each", "of the busiest"),
     )
     points: Points = {
@@ -119,7 +119,7 @@ def _members(sizes: Sequence[int], measure: Callable[[int], Cost], name: str) ->
     }
     return _table(heads, lines), {
         name: curves("Until all have the view", "nodes", "seconds", points),
-        f"{name}-traffic": curves("What a node's membership sends", "nodes", "messages a second", sent),
+        f"{name}-traffic": curves("Membership traffic per node", "nodes", "messages a second", sent),
     }
 
 
@@ -187,7 +187,7 @@ def main(args: list[str]) -> int:
 
 
 def _rest(args: list[str], name: str) -> list[str]:
-    """Return the command line without the parts, for the one that the page names."""
+    """Return the command line without the names of parts, for quoting on the page."""
     return [arg for arg in args if arg not in PARTS or arg == name][1 if name in args else 0 :]
 
 

@@ -21,25 +21,25 @@ __all__ = ["Cost", "real", "simulated"]
 STEADY_S = 5.0
 SIMULATED_S = 2.0
 SETTLED_S = 2.0
-"""Virtual, until what a view has changed is told: news, hand-offs and connections."""
+"""Virtual seconds for the gossip, hand-offs and connections that follow a view change."""
 PATIENCE_S = 90.0
 PLACED_FROM = 50
 CHECKED_EACH_S = 0.001
-"""Of virtual time: not after each step."""
+"""Virtual seconds between checks, which would be slow after each step."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What membership costs one node of so many.
+    """The cost of membership per node at one cluster size.
 
     Attributes:
-        messages: A second, sent.
-        bytes: A second, sent; real ones before TLS.
-        view_s: From the first view that has a newcomer until all have one.
-        known_s: From a kill until nobody has the killed one in its view.
-        most: Messages that the busiest node sent a second.
-        cpu: Of a core, all of the node's process; None if it was simulated.
-        most_cpu: Of the busiest node.
+        messages: Messages sent per second.
+        bytes: Bytes sent per second, before TLS.
+        view_s: From the first view with a new node until all nodes have such a view.
+        known_s: From a kill until no view has the killed node.
+        most: Messages per second of the busiest node.
+        cpu: The fraction of a core that the node's process uses; None if simulated.
+        most_cpu: That fraction for the busiest node.
     """
 
     nodes: int
@@ -99,7 +99,7 @@ class Member:
 
 
 async def _all_see(members: list[Member], count: int) -> float:
-    """Wait until all have a view of so many; return when the last one got it."""
+    """Wait until all nodes have a view of the given size, and return when the last installed it."""
     until = time.monotonic() + PATIENCE_S
     while any(member.members != count for member in members):
         if time.monotonic() > until:
@@ -141,15 +141,15 @@ async def _measure(nodes: int) -> Cost:
 
 
 def real(nodes: int) -> Cost:
-    """Start so many nodes, a process each; measure, and end them."""
+    """Measure a cluster with one process per node."""
     return asyncio.run(_measure(nodes))
 
 
 def simulated(nodes: int) -> Cost:
-    """Do the same with cores in virtual time; what their processors would take is not simulated.
+    """Measure a cluster of state machines in virtual time. CPU time is not simulated.
 
-    Nodes beyond `PLACED_FROM` are put into their first view, rather than let in, and say nothing of the hand-off:
-    at each view either is a message from everybody to everybody, which takes a processor hours for 500 nodes.
+    Beyond `PLACED_FROM`, nodes start in their first view instead of joining, and send no hand-off reports. Both cause
+    all-to-all messages for each view, which would take hours for 500 nodes.
     """
     from .scale_world import Counted
 

@@ -33,7 +33,7 @@ BATCH = 500
 
 
 class Sent:
-    """Counts what the membership of this process gives to its sockets, before TLS."""
+    """Counts the membership traffic that this process sends, before TLS."""
 
     def __init__(self) -> None:
         self.messages = self.bytes = 0
@@ -76,7 +76,7 @@ async def activate(node: Node, count: int) -> None:
 
 
 async def live(count: int) -> None:
-    """Say how quick asks are to any of `count` live actors, and what each takes."""
+    """Print the speed of asks spread over `count` live actors, and the memory per actor."""
     async with Node(cluster="live", discovery=[], tls=False) as node:
         await activate(node, 100)
         gc.collect()
@@ -91,7 +91,7 @@ async def live(count: int) -> None:
 
 
 async def answered(ref: Simple, since: float) -> float:
-    """Return how long it took until an actor has answered, however often its node could not be reached."""
+    """Return the time until an actor answers, retrying while its node is unreachable."""
     while True:
         try:
             await ref.count()
@@ -101,9 +101,9 @@ async def answered(ref: Simple, since: float) -> float:
 
 
 async def join(count: int) -> None:
-    """Say how long it takes, from a join's view on, until each partition of the new node has answered.
+    """Print the time from a join's view until each partition of the new node has answered.
 
-    One actor of each partition is asked, all at once, and again until it has answered.
+    One actor of each partition is asked, concurrently and with retries.
     """
     name = wire_name(Simple)
     of_partition = {partition_of(key_hash(name, key)): key for key in range(count)}

@@ -19,8 +19,8 @@ __all__ = ["Counted"]
 LINEAGE = "5" * 32
 
 
-class Remembering(Codec):
-    """Packs once what goes to many, and unpacks it once: with hundreds of nodes, most of what is sent."""
+class CachingCodec(Codec):
+    """Caches the packing and unpacking of broadcasts, which are most of a large cluster's traffic."""
 
     packed: tuple[Envelope | None, bytes] = (None, b"")
     unpacked: tuple[bytes, Envelope | Rejected | None] = (b"", None)
@@ -43,18 +43,18 @@ class Remembering(Codec):
 
 
 class Counted(Network):
-    """Hosts in virtual time.
+    """Simulated hosts whose traffic is counted.
 
     Attributes:
-        sent: Messages, by the name of their sender.
-        size: Bytes, of all.
+        sent: The number of messages, by sender.
+        size: The total bytes.
     """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self.sent: Counter[str] = Counter()
         self.size = 0
-        self._codec = Remembering("test")
+        self._codec = CachingCodec("test")
         self._is_placed = False
 
     def start(self, name: str, *args: object, **options: object) -> Host:
@@ -64,7 +64,7 @@ class Counted(Network):
         return host
 
     def place(self, nodes: int) -> None:
-        """Start so many that are members of one view already, and know one another."""
+        """Start nodes that already share a view and know one another."""
         self._is_placed = True
         hosts = [self.start(str(number), has_discovery=True) for number in range(nodes)]
         members = tuple(sorted((host.participant.me for host in hosts), key=lambda member: member.seniority))

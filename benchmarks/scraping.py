@@ -1,4 +1,4 @@
-"""What the HTTP port costs, and how it answers under load: ``python -m benchmarks scraping``.
+"""Measure the HTTP port's cost, and its latency under load: ``python -m benchmarks scraping``.
 
 Rates are per CPU second of this process, which holds both nodes. Requests come from another process. Needs the `test`
 extra, and exits with 1 if a goal is missed.

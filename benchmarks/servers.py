@@ -27,16 +27,16 @@ START = 30.0
 
 
 class NoServer(Exception):
-    """There is no such server here; the text says why, and what to do."""
+    """The server is not available on this machine. The text gives the reason and the remedy."""
 
 
 @dataclass
 class Server:
-    """A server that can be stopped and started again, on the same port with the same data.
+    """A server that can be restarted on the same port with the same data.
 
     Attributes:
-        address: What ``store=`` takes.
-        port: Where it listens.
+        address: The value for ``store=``.
+        port: The listening port.
     """
 
     address: str
@@ -44,11 +44,11 @@ class Server:
     command: list[str]
     log: Path
     user: str | None = None
-    goodbye: signal.Signals = signal.SIGTERM
+    stop_signal: signal.Signals = signal.SIGTERM
     process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start, and return when it takes connections."""
+        """Start the server, and wait until it accepts connections."""
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log, cwd="/", user=self.user)
         end = time.monotonic() + START
@@ -57,19 +57,19 @@ class Server:
                 raise AssertionError(f"{self.command[0]} did not start:\n{self.log.read_text()}")
             with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), 1):
                 return
-            time.sleep(0.02)  # a process of its own: there is nothing to wait for but its port
+            time.sleep(0.02)  # the port is the only sign of readiness
 
     def kill(self) -> None:
-        """Kill it: what it had not written is lost."""
+        """Kill the server, losing its unwritten data."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
             self.process = None
 
     def stop(self) -> None:
-        """End it in order."""
+        """Stop the server cleanly."""
         if self.process is not None:
-            self.process.send_signal(self.goodbye)
+            self.process.send_signal(self.stop_signal)
             try:
                 self.process.wait(10)
             except subprocess.TimeoutExpired:
@@ -79,10 +79,10 @@ class Server:
 
 @contextmanager
 def redis_server(*, install: bool = False, settings: Mapping[str, str] | None = None) -> Iterator[Server]:
-    """Run a Redis that loses nothing, unless its settings say otherwise.
+    """Run Redis, by default with settings that lose no write.
 
     Raises:
-        NoServer: If it is not on this machine.
+        NoServer: If Redis is not installed.
     """
     program = _program("redis-server", "redis-server", Path("/usr/bin"), install)
     with _folder(None) as folder:
@@ -100,14 +100,14 @@ def redis_server(*, install: bool = False, settings: Mapping[str, str] | None = 
 
 @contextmanager
 def postgresql_server(*, install: bool = False) -> Iterator[Server]:
-    """Run a PostgreSQL, as somebody else if we are root, which it refuses to be.
+    """Run PostgreSQL. Under root another user is used, because PostgreSQL refuses to run as root.
 
     Raises:
-        NoServer: If it is not on this machine.
+        NoServer: If PostgreSQL is not installed.
     """
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
     program = _program("postgres", "postgresql", found[-1] if found else Path("/usr/lib/postgresql/15/bin"), install)
-    user = _somebody() if os.getuid() == 0 else None
+    user = _server_user() if os.getuid() == 0 else None
     with _folder(user) as folder:
         port = _free_port()
         data = folder / "data"
@@ -122,7 +122,7 @@ def postgresql_server(*, install: bool = False) -> Iterator[Server]:
             *(part for one in options.items() for part in ("-c", "=".join(map(str, one)))),
         ]
         server = Server(f"postgresql://ringcast@127.0.0.1:{port}/postgres", port, command, folder / "log", user)
-        server.goodbye = signal.SIGINT  # the one after which it does not wait for its clients
+        server.stop_signal = signal.SIGINT  # fast shutdown, which does not wait for clients
         server.start()
         _wait_until_ready(Path(program).parent, port)
         try:
@@ -168,7 +168,7 @@ def _find(name: str, folder: Path) -> str | None:
     return str(newest[-1]) if newest else shutil.which(name)
 
 
-def _somebody() -> str:
+def _server_user() -> str:
     """Return a user that servers may run as."""
     for name in ("postgres", "nobody"):
         with contextlib.suppress(KeyError):

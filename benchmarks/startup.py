@@ -27,8 +27,8 @@ IMPORTING = "from time import {0} as now; a = now(); import ringcast; print((now
 TARGETS_MS = {"import": 120.0, "core": 120.0, "alone": 1200.0, "second": 1000.0}
 WHAT = {
     "import": "`import ringcast`, beyond a bare interpreter",
-    "core": "the same, in milliseconds of a core",
-    "alone": "`Node()` alone, until an actor of it has answered",
+    "core": "the same, as CPU time",
+    "alone": "`Node()` alone, until its first reply",
     "second": "a second node, until both have it in their view",
 }
 CLUSTER = "startup"
@@ -48,7 +48,7 @@ def imported() -> float:
 
 
 def imported_cpu() -> float:
-    """Return the same of the core that it takes: what else the machine does adds little to that."""
+    """Return the CPU milliseconds of the import, which depend little on the machine's load."""
     return float(_python("-c", IMPORTING.format("process_time")).stdout)
 
 
@@ -66,7 +66,7 @@ async def serve() -> None:
 
     from .counters import Simple
 
-    assert Simple.__name__, "it is hosted here because it is known here"
+    assert Simple.__name__, "importing the class makes this node host it"
     async with Node(cluster=CLUSTER, discovery=[]) as node:
         ready(node.address)
         await asyncio.Event().wait()
@@ -100,7 +100,7 @@ async def membership(address: str) -> None:
 
 
 def import_times() -> list[tuple[float, float, str]]:
-    """Return, for each module, milliseconds of its own and with what it imports, and its name; the dearest first."""
+    """Return each module's own and cumulative milliseconds and its name, slowest first."""
     lines = _python("-X", "importtime", "-c", "import ringcast").stderr.splitlines()
     found = [re.fullmatch(r"import time:\s+(\d+) \|\s+(\d+) \|\s+(\S+)", line) for line in lines]
     times = [(int(m[1]) / 1000, int(m[2]) / 1000, m[3]) for m in found if m]
@@ -108,7 +108,7 @@ def import_times() -> list[tuple[float, float, str]]:
 
 
 def packages(times: list[tuple[float, float, str]]) -> dict[str, float]:
-    """Return the milliseconds of each package's own modules, the dearest first."""
+    """Return the milliseconds of each package's own modules, slowest first."""
     sums: dict[str, float] = {}
     for own, _, name in times:
         top = name.partition(".")[0]
@@ -117,7 +117,7 @@ def packages(times: list[tuple[float, float, str]]) -> dict[str, float]:
 
 
 def main(args: list[str]) -> int:
-    """Measure, and show."""
+    """Measure, and print the results."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks startup", description=__doc__)
     parser.add_argument("--rounds", type=int, default=7, help="runs per measurement (default 7)")
     parser.add_argument("--page", type=Path, help="write the table into this page")
@@ -140,7 +140,7 @@ def main(args: list[str]) -> int:
     total = sum(own for own, _, _ in times)
     shares = ", ".join(f"{name} {ms:.0f}" for name, ms in list(packages(times).items())[:SHOWN])
     text = "\n".join(lines)
-    text += f"\n\n`-X importtime`, which costs as well: {total:.0f} ms in {len(times)} modules; by package: {shares}."
+    text += f"\n\n`-X importtime`, which adds overhead: {total:.0f} ms in {len(times)} modules; by package: {shares}."
     text = f"### Start-up\n\n{text}"
     if options.page:
         page.put(options.page, "startup", text, ["startup", *args])

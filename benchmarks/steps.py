@@ -24,7 +24,7 @@ Place: TypeAlias = tuple[CodeType, int]
 LOOP = "loop"
 STEPS = {
     "driver": "the benchmark's own code",
-    "ref": "the ref's method, and what the verb looks at first",
+    "ref": "the ref's method, and the verb's first checks",
     "route": "key to owner to link",
     "envelope": "number, limit, the call's future, the envelope",
     "pack": "arguments to bytes",
@@ -32,9 +32,9 @@ STEPS = {
     "read": "from the socket to whole batches",
     "unpack": "bytes to values",
     "mailbox": "to the cell, and into and out of its mailbox; credit",
-    "turn": "the handler, and what begins and ends its turn",
+    "turn": "the handler, and the start and end of its turn",
     "reply": "from the handler's value to the caller's future",
-    LOOP: "the event loop, tasks that are woken, and all that no rule knows",
+    LOOP: "the event loop, tasks that are woken, and code that matches no rule",
 }
 
 

@@ -22,13 +22,13 @@ def _label(value: float) -> str:
 
 
 def curves(title: str, across: str, up: str, lines: Mapping[str, Sequence[tuple[float, float]]]) -> str:
-    """Return a picture of some lines over a logarithmic axis; the other begins at 0.
+    """Return a line chart with a logarithmic x axis, and a y axis from 0.
 
     Args:
-        title: Stands above.
-        across: What the points' first numbers are, all greater than 0.
-        up: What their second ones are.
-        lines: The points by name.
+        title: The chart's title.
+        across: The x axis's label. All x values must be positive.
+        up: The y axis's label.
+        lines: The points of each line, by name.
     """
     xs = sorted({x for points in lines.values() for x, _ in points})
     top = max(y for points in lines.values() for _, y in points) * 1.1 or 1.0

@@ -1,4 +1,4 @@
-"""What tracing costs an ask, in CPU time of caller and owner together: ``python -m benchmarks tracing``."""
+"""Measure the CPU time that tracing adds to an ask, on both nodes together: ``python -m benchmarks tracing``."""
 
 import argparse
 import uuid

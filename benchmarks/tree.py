@@ -37,7 +37,7 @@ class Many(Actor, name="benchmarks.Many"):
         self._number = number
 
     async def on_start(self) -> None:
-        """Count."""
+        """Count this start."""
         _started[0] += 1
         _started[1] = time.monotonic()
 
@@ -47,10 +47,10 @@ class Many(Actor, name="benchmarks.Many"):
 
 
 class Gauge(Actor, name="benchmarks.Gauge"):
-    """Says how many have started in its process."""
+    """Reports how many actors have started in its process."""
 
     async def started(self) -> tuple[int, float]:
-        """Return how many, and when the last did; monotonic seconds of the machine."""
+        """Return the number of starts, and the monotonic time of the last."""
         return int(_started[0]), _started[1]
 
 
@@ -96,7 +96,7 @@ async def restarts(count: int) -> dict[str, float]:
             gauges = [
                 await node.spawn(props(Gauge), restart=TEMPORARY, on=Labels(at=f"s{n}")) for n in range(SURVIVORS)
             ]
-            await asyncio.sleep(2.0)  # the joiners' copies are made
+            await asyncio.sleep(2.0)  # lets the new nodes replicate the registry
             events = node.events()
             killed = time.monotonic()
             processes[0].kill()

@@ -1,17 +1,16 @@
-"""The workloads: what is sent, how much of it, how many at a time, and how it is timed.
+"""The workloads: their messages, sizes, concurrency and timing.
 
-L1 tell within a process until all are handled; L2 ask, one at a time; L3 ask, 1,000 in flight.
-R1 ask from another process, one at a time; R2 the same with 256 in flight; R3 tell from another
-process until all are handled; R4 ask that carries 1 MiB one way. S1 activation of 10,000 actors.
-N1 is L2, and N2 R2, through an actor that asks another; W1 is L3, and W2 R2, with a handler that suspends once, over
-as many actors as are in flight. F1 is a streamed reply, item by item. K1 is an ask at a time from each of 1,000
-clients, connected to one node.
-M1 is R1 while asks of 64 MiB stream to another actor over the same connection, and I1, its limit, while none do.
-R, N2, W2 and F1 are without TLS, as are the limits. E1 to E4 are R1 to R4 with it, held against them. H1 is the
-first ask of a new connection.
-T1 to T4 and P1 to P3 are the limits of R1 to R4 and of L1, L3 and L2; T5 is that of K1, on 1,000 bare connections.
+* L1, L2, L3: local tells until all are handled; asks one at a time; asks with 1,000 in flight.
+* R1 to R4: remote asks one at a time; with 256 in flight; tells until all are handled; asks that carry 1 MiB one way.
+* E1 to E4: R1 to R4 with TLS, compared with those. R, N2, W2, F1 and the bare baselines use no TLS.
+* N1, N2: L2 and R2 through an actor that asks another.
+* W1, W2: L3 and R2 with a handler that suspends once, and one actor for each call in flight.
+* S1: activation of 10,000 actors. F1: a streamed reply. H1: the first ask on a new connection.
+* K1: one ask at a time from each of 1,000 clients of one node.
+* M1: R1 while asks of 64 MiB go to another actor over the same connection.
 
-The drivers here serve both sides, so that what differs between them is only what they call.
+The baselines (*limits*) are T1 to T4 for R1 to R4, P1 to P3 for L1, L3 and L2, T5 (1,000 bare connections) for K1, and
+I1 (no large asks) for M1. Workloads and baselines share the drivers here, so they differ only in the function called.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ COUNTS = {
 }
 IN_FLIGHT = {"L3": 1000, "P2": 1000, "R2": 256, "T2": 256, "N2": 256, "W1": 1000, "W2": 256}
 CONNECTIONS = 1000
-"""Of K1 and T5; fewer in a run that is scaled down."""
+"""The number of connections in K1 and T5, before scaling."""
 BATCH = 250
 """How many actors S1 asks at once."""
 
@@ -71,8 +70,8 @@ class Measurement:
     """One run of one workload.
 
     Attributes:
-        bytes_per_actor: What an activated actor leaves resident; S1 alone.
-        beside_mb_s: What the large messages reached that streamed meanwhile; M1 alone.
+        bytes_per_actor: Resident memory per active actor; only in S1.
+        beside_mb_s: Throughput of the concurrent large messages; only in M1.
     """
 
     count: int
@@ -119,7 +118,7 @@ async def sequential(call: Callable[[int], Awaitable[object]], count: int, warm:
 
 
 def timed(samples: list[float], seconds: float) -> Measurement:
-    """Return what the durations of single operations tell, all of which took `seconds`."""
+    """Return a measurement from the durations of single operations and their total, `seconds`."""
     samples.sort()
     count = len(samples)
     p50, p99 = samples[count // 2], samples[int(count * 0.99)]

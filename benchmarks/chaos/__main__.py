@@ -39,19 +39,19 @@ __all__ = ["main"]
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """What is done, and how much of it.
+    """A fault scenario and its size.
 
     Attributes:
-        what: In a line.
-        run: Does it; gets how much.
-        much: Rounds, seconds or actors.
-        little: The same for a quick look.
+        what: A one-line description.
+        run: Runs the scenario, given a size.
+        size: The number of rounds, seconds or actors.
+        quick_size: The size for a quick run.
     """
 
     what: str
     run: Callable[[int], AsyncGenerator[Figure, None]]
-    much: int
-    little: int
+    size: int
+    quick_size: int
 
 
 SCENARIOS = {
@@ -59,20 +59,20 @@ SCENARIOS = {
     "b": Scenario("a machine falls silent", silences, 20, 1),
     "c": Scenario("rolling restart", restarts, 3, 1),
     "d": Scenario("a sixth node joins", joins, 10, 1),
-    "e": Scenario("owners stand still", stops, 50, 1),
+    "e": Scenario("owners are paused", stops, 50, 1),
     "f": Scenario("strain", strain, 120, 6),
     "g": Scenario("partition", partitions, 10, 1),
     "h": Scenario("durable actors", durable, 120, 10),
     "i": Scenario("idle", idle, 60, 5),
-    "j": Scenario("what a save costs", saves, 9, 3),
+    "j": Scenario("the cost of a save", saves, 9, 3),
     "k": Scenario("idle durable actors", passivated, 100_000, 5_000),
     "l": Scenario("a node with many actors is killed", trees, 3, 1),
-    "m": Scenario("writes that must not commit, or not be lost", writes, 10_000, 1_000),
+    "m": Scenario("stale writes and power cuts", writes, 10_000, 1_000),
 }
 
 
 def markdown(figures: list[Figure]) -> str:
-    """Return the table as a page has it, and the machine below."""
+    """Return the table as Markdown, followed by a description of the machine."""
     lines = ["| what | measured | target | met |", "| --- | --- | --- | --- |"]
     for figure in figures:
         what = f"- {figure.what.strip()}" if figure.what.startswith(" ") else figure.what
@@ -84,16 +84,16 @@ def _verdict(figure: Figure) -> str:
     return {True: "yes", False: "NO", None: "not here"}[figure.is_met]
 
 
-async def figures_of(scenario: Scenario, much: int, on_figure: Callable[[Figure], None]) -> None:
-    """Run a scenario; one that cannot be finished is a figure that is missed.
+async def figures_of(scenario: Scenario, size: int, on_figure: Callable[[Figure], None]) -> None:
+    """Run a scenario. If it cannot finish, that counts as a missed target.
 
-    SIGTERM ends it as an interrupt from the keyboard does: no process and no namespace stays behind.
+    SIGTERM acts like Ctrl-C: all processes and namespaces are removed.
     """
     task = asyncio.current_task()
-    assert task is not None, "it is a coroutine"
+    assert task is not None, "called from a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     try:
-        async with contextlib.aclosing(scenario.run(much)) as figures:
+        async with contextlib.aclosing(scenario.run(size)) as figures:
             async for figure in figures:
                 on_figure(figure)
     except Exception as error:
@@ -113,7 +113,7 @@ def main() -> int:
     if given.rounds is not None and given.rounds < 1:
         parser.error("--rounds takes 1 or more")
     os.environ.setdefault("RINGCAST_LOG", "critical")
-    table = Table("what happens", "measured", "target", "met", title="what is noticed of faults", show_lines=True)
+    table = Table("what happens", "measured", "target", "met", title="effects of faults", show_lines=True)
     found: list[Figure] = []
 
     def on_figure(figure: Figure) -> None:
@@ -124,9 +124,9 @@ def main() -> int:
     for name in given.scenarios or SCENARIOS:
         began, scenario = time.monotonic(), SCENARIOS[name]
         print(f"{name}. {scenario.what}", file=sys.stderr, flush=True)
-        much = given.rounds or (scenario.little if given.quick else scenario.much)
+        size = given.rounds or (scenario.quick_size if given.quick else scenario.size)
         try:
-            run(figures_of(scenario, much, on_figure))
+            run(figures_of(scenario, size, on_figure))
         except asyncio.CancelledError:
             return 128 + signal.SIGTERM
         print(f"   {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)

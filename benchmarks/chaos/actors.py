@@ -19,17 +19,17 @@ from ringcast import Actor, Timer, tell
 
 __all__ = ["Collector", "Effect", "Turn", "Worker", "effects", "handled"]
 
-SHOW = 0.02
-"""Seconds between two effects of a worker that shows."""
+HEARTBEAT_INTERVAL = 0.02
+"""Seconds between two heartbeats of a worker."""
 
 Effect = tuple[float, int, int, int]
-"""When an effect arrived, of which key and epoch, and from which process."""
+"""A heartbeat: its arrival time, key, epoch and the sender's pid."""
 
 handled: list[str] = []
 """The calls that workers of this process have begun to handle."""
 
 effects: list[Effect] = []
-"""What has reached this process's collector, in order."""
+"""The heartbeats that this process's collector has received, in order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +37,10 @@ class Turn:
     """One turn of a worker.
 
     Attributes:
-        pid: The process where it ran.
-        epoch: Of the activation.
-        began: On the machine's monotonic clock.
-        ended: The same.
+        pid: The process that ran the turn.
+        epoch: The activation's epoch.
+        began: Start time, on the machine's monotonic clock.
+        ended: End time, on the same clock.
     """
 
     pid: int
@@ -50,21 +50,21 @@ class Turn:
 
 
 class Collector(Actor, name="chaos.Collector", mailbox=100_000):
-    """Writes down what it is told."""
+    """Records the heartbeats that it receives."""
 
     async def effect(self, key: int, epoch: int, pid: int) -> None:
         effects.append((time.monotonic(), key, epoch, pid))
 
 
 class Worker(Actor, name="chaos.Worker", idle_after=None):
-    """Its key is a number."""
+    """The actor under test. Its key is a number."""
 
     def __init__(self) -> None:
         self._collector: Collector | None = None
         self._shows: Timer | None = None
 
     async def work(self, call: str, seconds: float) -> Turn:
-        """Take a turn of so many seconds."""
+        """Run a turn of the given duration."""
         began = time.monotonic()
         handled.append(call)
         if seconds:
@@ -72,14 +72,14 @@ class Worker(Actor, name="chaos.Worker", idle_after=None):
         return self._turn(began)
 
     async def show(self, collector: Collector) -> Turn:
-        """Tell the collector of this activation from now on."""
+        """Start sending heartbeats to the collector."""
         self._collector = collector
         if self._shows is None:
-            self._shows = self.context.every(SHOW, self.shown)
+            self._shows = self.context.every(HEARTBEAT_INTERVAL, self.shown)
         return self._turn(time.monotonic())
 
     async def hide(self) -> None:
-        """Tell it no more."""
+        """Stop sending heartbeats."""
         if self._shows is not None:
             self._shows.cancel()
             self._shows = None
@@ -89,13 +89,13 @@ class Worker(Actor, name="chaos.Worker", idle_after=None):
         await tell(self._collector.effect, int(self.context.key), self.context.epoch, os.getpid())
 
     async def block(self, seconds: float) -> Turn:
-        """Keep the event loop, and let other threads run."""
+        """Block the event loop, but let other threads run."""
         began = time.monotonic()
         time.sleep(seconds)  # noqa: ASYNC251  what it is about
         return self._turn(began)
 
     async def hold(self, seconds: float) -> Turn:
-        """Keep the interpreter's global lock: no other thread runs."""
+        """Hold the GIL, so that no other thread runs."""
         began = time.monotonic()
         runaway(seconds)
         return self._turn(began)
@@ -105,7 +105,7 @@ class Worker(Actor, name="chaos.Worker", idle_after=None):
 
 
 def runaway(seconds: float) -> None:
-    """Match a regular expression that backtracks for about so many seconds, in one call."""
+    """Match a regular expression that backtracks for about the given duration, in one C call."""
     pattern, piece = re.compile(r"(?:a+)+b"), "a" * 16 + "c"
     began = time.perf_counter()
     pattern.findall(piece * 4)

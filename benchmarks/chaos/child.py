@@ -37,8 +37,8 @@ from .load import Asks, answers
 __all__ = ["main"]
 
 
-SAID_AFTER = 0.15
-"""Seconds after which a view is told to the parent."""
+REPORT_DELAY = 0.15
+"""Seconds by which the report of a view to the parent is delayed."""
 
 
 def say(**words: Any) -> None:
@@ -47,7 +47,7 @@ def say(**words: Any) -> None:
 
 
 def node_of(given: dict[str, Any]) -> Node:
-    """Make a node as the parent describes it; what is not given is the default."""
+    """Create a node with the parent's settings."""
     kept: dict[str, Any] = {name: given[name] for name in ("cluster", "listen", "secret", "hosts") if name in given}
     if "seeds" in given:
         kept["discovery"] = [Seeds(given["seeds"])]
@@ -55,7 +55,7 @@ def node_of(given: dict[str, Any]) -> Node:
 
 
 def cost(node_id: str) -> dict[str, float]:
-    """Return the seconds of processor that this process and its membership's thread have used, and the host's bytes."""
+    """Return the CPU seconds of this process and of its membership thread, and the host's traffic in bytes."""
     threads = Path("/proc/self/task").iterdir()
     spent = {path.name: int((path / "schedstat").read_text().split()[0]) / 1e9 for path in threads}
     [membership] = [thread for thread in threading.enumerate() if thread.name == f"ringcast {node_id}"]
@@ -70,17 +70,17 @@ def cost(node_id: str) -> dict[str, float]:
 
 
 class Child:
-    """The node, and what it is told to do."""
+    """Runs the parent's commands on a node."""
 
     def __init__(self, given: dict[str, Any]) -> None:
-        """Make the node; it joins when it is told to."""
+        """Create the node without starting it."""
         self.node = node_of(given)
         self.stop = asyncio.Event()
         self._asks: Asks | None = None
         self._collector: Collector | None = None
         self._background: set[asyncio.Task[Any]] = set()
 
-    async def obey(self, command: dict[str, Any]) -> None:
+    async def execute(self, command: dict[str, Any]) -> None:
         """Carry out a command, and answer it."""
         number, do = command.pop("id"), command.pop("do")
         try:
@@ -129,7 +129,7 @@ class Child:
         return handled
 
     async def do_freeze(self, key: int, how: str, seconds: float) -> None:
-        """Have a worker keep its event loop (``block``), or the global lock (``hold``); do not wait for it."""
+        """Make a worker block its event loop (``block``) or hold the GIL (``hold``), and return at once."""
         worker = using(self.node.ref(Worker, key), timeout=seconds + 20)
         self.keep(
             asyncio.wait([asyncio.ensure_future(worker.block(seconds) if how == "block" else worker.hold(seconds))])
@@ -143,11 +143,11 @@ class Child:
 
     async def _watch(self) -> None:
         events = self.node.events()
-        self._say_view(self.node.view)
+        self._report_view(self.node.view)
         async for event in events:
             match event:
                 case ViewChanged(view):
-                    self._say_view(view)
+                    self._report_view(view)
                 case MemberLost(member):
                     say(event="lost", at=time.monotonic(), member=member.identity)
                 case MemberSuspected(member):
@@ -155,9 +155,9 @@ class Child:
                 case _:
                     pass
 
-    def _say_view(self, view: View) -> None:
-        """Say that a view is here, and since when, a little later: nodes and parent have other work in that moment."""
-        asyncio.get_running_loop().call_later(SAID_AFTER, self._say_it, view, time.monotonic())
+    def _report_view(self, view: View) -> None:
+        """Report a view and its arrival time after a delay, so as not to slow the view change."""
+        asyncio.get_running_loop().call_later(REPORT_DELAY, self._say_it, view, time.monotonic())
 
     def _say_it(self, view: View, at: float) -> None:
         members = [[*member.identity, member.leaving] for member in view.members]
@@ -165,7 +165,7 @@ class Child:
 
 
 async def live(given: dict[str, Any]) -> None:
-    """Obey until SIGTERM, then leave."""
+    """Run commands until SIGTERM, then leave the cluster."""
     loop = asyncio.get_running_loop()
     child = Child(given)
     loop.add_signal_handler(signal.SIGTERM, child.stop.set)
@@ -176,7 +176,7 @@ async def live(given: dict[str, Any]) -> None:
         while more := os.read(0, 1 << 16):
             *lines, unread = (unread + more).split(b"\n")
             for line in lines:
-                loop.call_soon_threadsafe(lambda command: child.keep(child.obey(command)), json.loads(line))
+                loop.call_soon_threadsafe(lambda command: child.keep(child.execute(command)), json.loads(line))
         os._exit(1)  # the parent has ended
 
     threading.Thread(target=read, daemon=True).start()

@@ -22,26 +22,26 @@ from .process import NodeProcess
 __all__ = ["Cluster", "cluster"]
 
 PORT = 7400
-SETTLES = 40.0
-"""Seconds after which processes that do not agree on a view are given up."""
+SETTLE_TIMEOUT = 40.0
+"""Timeout in seconds for all processes to agree on a view."""
 
 _names = itertools.count(1)
 
 
 class Cluster:
-    """Node processes that are, or were, one cluster. Made by `cluster`.
+    """The node processes of one cluster. Created by `cluster`.
 
     Attributes:
-        processes: Those that run, in the order in which they have joined.
+        processes: The running processes, in the order in which they joined.
     """
 
     def __init__(self, folder: Path, hosts: Sequence[Host], config: Mapping[str, Any]) -> None:
-        """Begin with no process.
+        """Start with no process.
 
         Args:
-            folder: For the secret and the logs.
-            hosts: Where nodes live, one on each; none is the loopback.
-            config: Of the nodes.
+            folder: Holds the secret and the logs.
+            hosts: One host for each node. Without hosts, nodes use the loopback.
+            config: Fields of `NodeConfig`.
         """
         self._folder = folder
         self._hosts = hosts
@@ -80,17 +80,17 @@ class Cluster:
         return process
 
     async def start(self, count: int) -> None:
-        """Start so many at once."""
+        """Start several nodes at once."""
         await self.join(*[await started for started in asyncio.as_completed([self.prepared() for _ in range(count)])])
 
     def drop(self, process: NodeProcess) -> None:
-        """Forget a process that is no member any more."""
+        """Forget a process that is no longer a member."""
         self.processes.remove(process)
         if process.host is not None:
             self._free.append(process.host)
 
     def agrees(self, processes: Iterable[NodeProcess]) -> bool:
-        """Whether these, and nobody else, are in the view of each of them, and the views are the same one."""
+        """Return whether the processes have the same view, which lists exactly them."""
         processes = list(processes)
         ids, views = {process.node_id for process in processes}, [process.view for process in processes]
         first = views[0]
@@ -101,14 +101,14 @@ class Cluster:
             and all(view is not None and first.same_as(view) for view in views)
         )
 
-    async def settled(self, processes: Sequence[NodeProcess] | None = None, limit: float = SETTLES) -> float:
-        """Wait until these, or all, are agreed on one view of just them.
+    async def settled(self, processes: Sequence[NodeProcess] | None = None, limit: float = SETTLE_TIMEOUT) -> float:
+        """Wait until the processes (by default all) have the same view, which lists exactly them.
 
         Returns:
-            When the last of them had it.
+            The time at which the last process installed that view.
 
         Raises:
-            TimeoutError: If that takes longer; it says what each sees.
+            TimeoutError: If they do not agree in time; the text lists their views.
         """
         processes = self.processes if processes is None else processes
         try:
@@ -118,7 +118,7 @@ class Cluster:
                     await self._changed.wait()
         except TimeoutError:
             seen = {process.node_id: process.view for process in processes}
-            raise TimeoutError(f"no view of all after {limit:.0f} s: {seen}") from None
+            raise TimeoutError(f"the nodes have no common view after {limit:.0f} s: {seen}") from None
         return max(process.seen[-1].at for process in processes)
 
     async def owners(self, keys: Sequence[int], asked: NodeProcess | None = None) -> dict[str, list[int]]:
@@ -130,7 +130,7 @@ class Cluster:
         return found
 
     def others(self, *processes: NodeProcess) -> list[NodeProcess]:
-        """Return the members but these."""
+        """Return all members except the given ones."""
         return [process for process in self.processes if process not in processes]
 
     async def close(self) -> None:
@@ -140,11 +140,11 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(count: int, hosts: Sequence[Host] = (), **config: Any) -> AsyncIterator[Cluster]:
-    """Start so many nodes; end them all, however the block ends.
+    """Run a cluster for the duration of the block.
 
     Args:
-        count: How many.
-        hosts: Where; none is the loopback.
+        count: The number of nodes.
+        hosts: One host for each node. Without hosts, nodes use the loopback.
         config: Fields of `NodeConfig`.
     """
     with tempfile.TemporaryDirectory(prefix="ringcast-chaos-") as folder:
@@ -159,7 +159,7 @@ async def cluster(count: int, hosts: Sequence[Host] = (), **config: Any) -> Asyn
 async def asked(
     processes: Sequence[NodeProcess], keys: Sequence[int], limit: float = 10.0, **more: Any
 ) -> list[list[Any]]:
-    """Deal keys to processes, have them ask until each answers; what the answers were.
+    """Divide keys among processes, which retry until each key answers. Return the answers.
 
     Raises:
         TimeoutError: If a key does not answer within the limit.
@@ -181,5 +181,5 @@ async def asked(
 
 
 def shuffled(processes: Sequence[NodeProcess], seed: int) -> list[NodeProcess]:
-    """Return them in an order that the seed gives."""
+    """Return the items in an order determined by the seed."""
     return random.Random(seed).sample(processes, len(processes))

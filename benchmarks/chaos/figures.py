@@ -24,18 +24,18 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """An ask and what became of it; instants are those of the machine's monotonic clock.
+    """An ask and its outcome. Times are on the machine's monotonic clock.
 
     Attributes:
-        key: Of the worker.
-        call: Names it among all.
-        sent: When it was sent.
-        replied: When the reply, or the error, was there.
-        pid: The process where its turn ran; None, as all below, if it failed.
-        epoch: Of the activation.
-        began: When its turn began.
-        ended: When its turn ended.
-        error: Why it failed.
+        key: The worker's key.
+        call: A unique id.
+        sent: When the ask was sent.
+        replied: When the reply or error arrived.
+        pid: The process that ran the turn. This and the next three fields are None if the ask failed.
+        epoch: The activation's epoch.
+        began: When the turn began.
+        ended: When the turn ended.
+        error: Why the ask failed.
     """
 
     key: int
@@ -51,7 +51,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """How long an actor kept its asker waiting, and when the turn began that it was waiting for."""
+    """The delay of the first ask to a moved actor, and the start time of that ask's turn."""
 
     key: int
     at: float
@@ -60,10 +60,10 @@ class Move:
 
 @dataclass(slots=True)
 class Pauses:
-    """How long actors kept their askers waiting, other than by taking turns.
+    """The delays of asks, excluding the time spent in turns.
 
-    An ask waits from when it was sent, or from when the turn before it had ended if that was later, until
-    its own turn begins. The first ask at a new activation tells what the move has cost.
+    A delay runs from the send, or from the end of the previous turn if that is later, to the start of the ask's turn.
+    The delay of the first ask to a new activation is the cost of the move.
     """
 
     moves: list[Move] = field(default_factory=list[Move])
@@ -71,7 +71,7 @@ class Pauses:
 
     @classmethod
     def of(cls, asks: Iterable[Ask]) -> Pauses:
-        """Read them off the asks that were answered, of any keys and in any order."""
+        """Compute the delays from answered asks, given in any order."""
         found = cls()
         last: dict[int, tuple[float, int]] = {}
         for ask in sorted((ask for ask in asks if ask.began is not None), key=lambda ask: ask.began or 0.0):
@@ -87,7 +87,7 @@ class Pauses:
 
 
 def epochs_gone_back(effects: Sequence[Effect]) -> list[str]:
-    """Return each effect that arrived after one of a later epoch of the same key, in words."""
+    """Describe each heartbeat that arrived after one with the same key and a later epoch."""
     latest: dict[int, Effect] = {}
     wrong: list[str] = []
     for effect in effects:
@@ -102,7 +102,7 @@ def epochs_gone_back(effects: Sequence[Effect]) -> list[str]:
 
 
 def quantile(values: Sequence[float], share: float) -> float:
-    """Return the least value that so large a share does not exceed; nan of none."""
+    """Return a quantile of the values, or nan if there are none."""
     return sorted(values)[max(0, math.ceil(len(values) * share) - 1)] if values else math.nan
 
 

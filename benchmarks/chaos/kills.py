@@ -1,4 +1,4 @@
-"""A node is killed, or falls silent: how soon its keys answer elsewhere."""
+"""Measures how soon the keys of a killed or unreachable node answer elsewhere."""
 
 from __future__ import annotations
 
@@ -48,10 +48,10 @@ def _figure(what: str, times: list[float], target: str, is_met: bool) -> Figure:
 
 
 async def killed(count: int, rounds: int, **config: Any) -> list[float]:
-    """Kill one of so many nodes, again and again; the dead one's keys are asked for by the others.
+    """Kill one node in each round, and ask its keys from the other nodes.
 
     Returns:
-        For each key of each that was killed: seconds from the kill to its first answer.
+        The seconds from the kill to the first answer, for each key in each round.
     """
     times: list[float] = []
     async with cluster(count, **config) as found:
@@ -70,7 +70,7 @@ async def killed(count: int, rounds: int, **config: Any) -> list[float]:
 
 
 async def silenced(rounds: int) -> list[float]:
-    """Silence one of five machines, again and again; the same as `killed`."""
+    """Like `killed`, but drop all packets of one of five machines."""
     times: list[float] = []
     with lan(5) as hosts:
         async with cluster(5, hosts) as found:
@@ -85,7 +85,7 @@ async def silenced(rounds: int) -> list[float]:
 
 
 async def _silenced(victim: NodeProcess, others: list[NodeProcess], keys: list[int]) -> list[float]:
-    assert victim.host is not None, "it is on a LAN"
+    assert victim.host is not None, "the node runs in a network namespace"
     at = time.monotonic()
     silent(victim.host)
     try:

@@ -20,23 +20,23 @@ from .actors import Collector, Worker
 __all__ = ["Asks", "answers"]
 
 ATTEMPT = 0.25
-"""Seconds after which the client that retries gives up an ask."""
+"""Timeout of one attempt, in seconds."""
 
 PAUSE = 0.02
-"""Seconds until it asks again."""
+"""Seconds between attempts."""
 
 
 async def answers(node: Node, keys: Sequence[int], limit: float, show: Collector | None) -> list[list[Any]]:
-    """Ask each key until it answers, all at once; what each says.
+    """Ask all keys concurrently, and retry until each answers.
 
     Args:
-        node: Where the asks start.
-        keys: Of the workers.
-        limit: Seconds after which a key is given up.
-        show: If given, the workers are asked to show themselves to it.
+        node: The calling node.
+        keys: The workers' keys.
+        limit: Timeout for each key, in seconds.
+        show: A collector to which the workers are to send heartbeats, if any.
 
     Returns:
-        For each key that answered: the key, when the reply was there, the process and the epoch.
+        The key, reply time, pid and epoch for each key that answered.
     """
     until = time.monotonic() + limit
 
@@ -55,25 +55,24 @@ async def answers(node: Node, keys: Sequence[int], limit: float, show: Collector
 
 
 class Asks:
-    """Asks and tells at a steady rate.
+    """Sends asks and tells at a steady rate.
 
-    Each ask leaves a row: key, call, sent, replied, pid, epoch, began, ended, error. The last five are
-    of the turn, or None if there was an error. Tells leave their calls only, in
-    `told`, or in `refused` if they failed where they were sent.
+    Each ask is recorded as a row: key, call, sent, replied, pid, epoch, began, ended, error. The turn's fields are None
+    after an error. A tell's call id is recorded in `told`, or in `refused` if sending failed.
     """
 
     def __init__(
         self, node: Node, keys: Sequence[int], rate: float, turn: float, limit: float, tell_every: int = 0
     ) -> None:
-        """Do nothing yet.
+        """Prepare the load without starting it.
 
         Args:
-            node: Where they start.
-            keys: Asked one after the other.
-            rate: Asks a second.
-            turn: Seconds that a turn takes at most; each is of another length.
-            limit: Seconds for each ask.
-            tell_every: One of so many asks is followed by a tell of the same key; 0 is none.
+            node: The calling node.
+            keys: The keys to ask, round-robin.
+            rate: Asks per second.
+            turn: The maximum duration of a turn in seconds. Durations vary.
+            limit: Timeout of each ask, in seconds.
+            tell_every: Every n-th ask is followed by a tell to the same key; 0 for no tells.
         """
         self._node = node
         self._keys = keys
@@ -92,17 +91,17 @@ class Asks:
 
     def begin(self) -> None:
         """Start asking."""
-        self._loop = asyncio.create_task(self._go_on())
+        self._loop = asyncio.create_task(self._run())
 
     async def end(self) -> None:
-        """Ask no more, and wait for the answers that are due."""
-        assert self._loop is not None, "it has begun"
+        """Stop asking, and wait for the pending replies."""
+        assert self._loop is not None, "the load was started"
         self._stopped.set()
         await self._loop
         while self._running:
             await asyncio.wait(self._running)
 
-    async def _go_on(self) -> None:
+    async def _run(self) -> None:
         due = time.monotonic()
         while not self._stopped.is_set():
             while due <= time.monotonic():

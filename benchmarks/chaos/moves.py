@@ -24,28 +24,28 @@ TURN = 0.05
 LIMIT = 30.0
 TELL_EVERY = 5
 SHARE_KEYS = range(10_000, 14_000)
-"""Are located, and not asked, to see which share of all keys moves."""
+"""Keys that are only located, to measure the fraction of keys that moves."""
 
 CALM = 3.0
-"""Seconds of asks before anything happens, and after it."""
+"""Seconds of load before and after the membership changes."""
 
 
 @dataclass(slots=True)
 class Moved:
-    """What the asks tell of a time of moves.
+    """The results of the calls made during membership changes.
 
     Attributes:
-        asks: All of them.
-        tells: How many messages were told.
-        refused: How many tells failed where they were sent.
-        lost: Calls that no process has handled, of asks that were answered and tells that were accepted.
+        asks: All asks.
+        tells: The number of tells.
+        refused: The number of tells that failed at the sender.
+        lost: Answered asks and accepted tells that no process has handled.
         twice: Calls that were handled more than once.
-        shares: For each join the share of keys that moved.
-        astray: Keys that moved between nodes that were both there before.
-        moves: First asks at new activations, while nodes came and went.
-        still: How long the other actors kept their askers waiting meanwhile, at most; one of each join.
-        calm: The same of all actors before.
-        lasted: Seconds of each restart or join.
+        shares: The fraction of keys that moved, for each join.
+        astray: Keys that moved between two old members.
+        moves: The first asks to new activations.
+        still: The longest delay at actors that did not move, for each join.
+        calm: The longest delay at any actor before the changes.
+        lasted: The duration of each restart or join, in seconds.
     """
 
     asks: list[Ask] = field(default_factory=list[Ask])
@@ -66,7 +66,7 @@ class Moved:
         return [ask for ask in self.asks if ask.error is not None]
 
     def add(self, told: dict[str, Any], handled: Sequence[str]) -> list[Ask]:
-        """Add what the asker reports, and count what was lost or done twice; return the asks."""
+        """Add the caller's report, count lost and duplicate calls, and return the asks."""
         asks = asks_of(told)
         self.asks += asks
         self.tells += len(told["told"])
@@ -79,7 +79,7 @@ class Moved:
 
     @property
     def accounts(self) -> str:
-        """Say what was lost, and of how much."""
+        """Describe the losses and the total number of calls."""
         return f"{self.lost} lost, {self.twice} twice, of {len(self.asks):,} asks and {self.tells:,} tells"
 
     @property
@@ -88,7 +88,7 @@ class Moved:
 
 
 async def restarts(rounds: int) -> AsyncGenerator[Figure, None]:
-    """Restart all five nodes by SIGTERM, one after the other, so many times."""
+    """Measure rolling restarts of five nodes by SIGTERM."""
     moved = await restarted(rounds)
     what = f"rolling restart of five nodes, {rounds} times, {RATE:.0f} asks/s: failed asks"
     failed = len(moved.failed)
@@ -98,7 +98,7 @@ async def restarts(rounds: int) -> AsyncGenerator[Figure, None]:
 
 
 async def joins(rounds: int) -> AsyncGenerator[Figure, None]:
-    """Have a sixth node join, and leave again, so many times."""
+    """Measure a sixth node joining and leaving repeatedly."""
     moved = await joined(rounds)
     least, most = min(moved.shares), max(moved.shares)
     what = f"a sixth node joins, {rounds} times, {RATE:.0f} asks/s: share of keys that move"
@@ -132,7 +132,7 @@ async def _all_handled(found: Cluster) -> list[str]:
 
 
 async def restarted(rounds: int, leavers: int = 5) -> Moved:
-    """Ask on while each node, or the first ones of them, is replaced by a new one, so many times."""
+    """Replace all nodes, or the first few, one at a time under load."""
     moved = Moved()
     async with cluster(5) as found:
         asker = await found.add(hosts=[])
@@ -154,7 +154,7 @@ async def restarted(rounds: int, leavers: int = 5) -> Moved:
 
 
 async def joined(rounds: int) -> Moved:
-    """Ask on while a sixth node joins; it leaves between the rounds."""
+    """Add a sixth node under load. That node leaves between rounds."""
     moved = Moved()
     async with cluster(5) as found:
         asker = await found.add(hosts=[])

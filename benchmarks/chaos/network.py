@@ -16,30 +16,30 @@ __all__ = ["cut_off", "deaf_to", "heal", "lossy", "plug", "silent", "unplug", "w
 
 
 def why_not() -> str | None:
-    """Return why this machine cannot do it, or None if it can."""
+    """Return why network faults cannot be injected here, or None if they can."""
     if shutil.which("nft") is None:
         return "there is no `nft` command (Debian: nftables)"
     return no_namespaces()
 
 
 def silent(host: Host) -> None:
-    """Drop all that the host sends and receives."""
+    """Drop all packets to and from the host."""
     _rules(host, ["drop"], ["drop"])
 
 
 def cut_off(host: Host, others: Iterable[Host]) -> None:
-    """Drop all between the host and these others, both ways."""
+    """Drop all packets between the host and the others, in both directions."""
     addresses = _addresses(others)
     _rules(host, [f"ip saddr {addresses} drop"], [f"ip daddr {addresses} drop"])
 
 
 def deaf_to(host: Host, others: Iterable[Host]) -> None:
-    """Drop what these others send to the host; what it sends to them arrives."""
+    """Drop packets from the others to the host, but not the reverse."""
     _rules(host, [f"ip saddr {_addresses(others)} drop"], [])
 
 
 def lossy(host: Host, percent: int) -> None:
-    """Drop so many of a hundred datagrams that arrive at the host, at random."""
+    """Drop a percentage of the host's incoming datagrams at random."""
     _rules(host, [f"meta l4proto udp numgen random mod 100 < {percent} drop"], [])
 
 
@@ -49,7 +49,7 @@ def without_udp(host: Host) -> None:
 
 
 def heal(host: Host) -> None:
-    """Drop nothing any more."""
+    """Stop dropping packets."""
     _nft(host, "table inet chaos\ndelete table inet chaos\n")
 
 
@@ -59,7 +59,7 @@ def unplug(host: Host) -> None:
 
 
 def plug(host: Host) -> None:
-    """Bring it up again."""
+    """Bring the host's interface up again."""
     subprocess.run(["ip", "-n", host.namespace, "link", "set", "eth0", "up"], check=True)
 
 

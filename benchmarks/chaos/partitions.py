@@ -20,23 +20,23 @@ __all__ = ["partitions"]
 KEYS = range(100)
 LASTS = 30.0
 RATE = 40.0
-"""Asks a second that each node of the minority sends to the keys that were the minority's."""
+"""Asks per second from each minority node to the keys that the minority owned."""
 
 LIMIT = 1.0
 SERVES = LAN.lease + 0.5
-"""Seconds within which the minority has stopped."""
+"""Seconds within which the minority must stop serving."""
 
 HEALS = 5.0
 
 
 @dataclass(slots=True)
 class Split:
-    """What came of partitions.
+    """The measurements of network partitions, in seconds.
 
     Attributes:
-        served: For each, seconds from the cut to the end of the last turn that the minority took meanwhile.
-        answered: For each key of the minority, seconds from the cut to its first answer by the majority.
-        healed: For each, seconds from the heal until all five had one view; longer ones are not waited for.
+        served: From each cut to the end of the minority's last turn.
+        answered: From the cut to the majority's first answer, for each key of the minority.
+        healed: From each heal until all five nodes have one view, up to a timeout.
     """
 
     served: list[float] = field(default_factory=list[float])
@@ -45,7 +45,7 @@ class Split:
 
 
 async def partitions(rounds: int) -> AsyncGenerator[Figure, None]:
-    """Cut two of five off from the others, so many times."""
+    """Measure partitions, and compare the results with the targets."""
     what = f"partition 3/2 for {LASTS:.0f} s, {rounds} times"
     if (reason := why_not()) is not None:
         yield Figure(what, reason, "", None)
@@ -61,7 +61,7 @@ async def partitions(rounds: int) -> AsyncGenerator[Figure, None]:
 
 
 async def parted(rounds: int, lasts: float = LASTS, **config: Any) -> Split:
-    """Cut two of five off from the others, so many times; see `Split`."""
+    """Cut two of five nodes off in each round, and return the measurements."""
     split = Split()
     with lan(5) as hosts:
         async with cluster(5, hosts, **config) as found:

@@ -21,8 +21,8 @@ __all__ = ["NodeProcess", "Seen"]
 
 ROOT = Path(__file__).parents[2]
 LINE_BYTES = 1 << 28
-PATIENCE = 60.0
-"""Seconds for a command that says nothing else."""
+COMMAND_TIMEOUT = 60.0
+"""The default timeout of a command, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,10 +30,10 @@ class Seen:
     """A view, as one process reported it.
 
     Attributes:
-        at: When, on the machine's monotonic clock.
-        lineage: Of the view.
-        number: The same.
-        members: Id, incarnation, and whether it is leaving.
+        at: When the view was installed, on the machine's monotonic clock.
+        lineage: The view's lineage.
+        number: The view's number.
+        members: Each member's id, incarnation, and whether it is leaving.
     """
 
     at: float
@@ -47,7 +47,7 @@ class Seen:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nobody is on the way out."""
+        """Whether no member is leaving."""
         return not any(leaving for _, _, leaving in self.members)
 
     def same_as(self, other: Seen) -> bool:
@@ -55,18 +55,18 @@ class Seen:
 
 
 class NodeProcess:
-    """A child with a node. Make it with `begin`.
+    """A child process that runs a node. Create it with `begin`.
 
     Attributes:
-        node_id: Empty until it has joined.
-        host: Its network namespace, or None.
-        seen: The views that it has installed, in order.
+        node_id: Empty until the node has joined.
+        host: The network namespace, or None.
+        seen: The installed views, in order.
         events: Other events, in order.
-        joined_in: Its number in the order of joins.
+        joined_in: The node's position in the order of joins.
     """
 
     def __init__(self, process: asyncio.subprocess.Process, host: Host | None, log: Path) -> None:
-        """Take over a process; `begin` does."""
+        """Wrap a running process. Called by `begin`."""
         self._process = process
         self._log = log
         self._numbers = itertools.count(1)
@@ -83,7 +83,7 @@ class NodeProcess:
 
     @classmethod
     async def begin(cls, given: Mapping[str, Any], host: Host | None, folder: Path) -> Self:
-        """Start a process; return when it could join, and has not."""
+        """Start a process, and return when it is ready to join."""
         words = [sys.executable, "-m", "benchmarks.chaos.child", json.dumps(dict(given))]
         descriptor, name = tempfile.mkstemp(".log", dir=folder)
         with os.fdopen(descriptor, "wb") as log:
@@ -98,7 +98,7 @@ class NodeProcess:
             )
         made = cls(process, host, Path(name))
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(COMMAND_TIMEOUT):
                 await made._ready
         except BaseException:
             await made.end()
@@ -115,22 +115,22 @@ class NodeProcess:
 
     @property
     def view(self) -> Seen | None:
-        """The last view that it has reported."""
+        """The last reported view."""
         return self.seen[-1] if self.seen else None
 
     def log(self) -> list[dict[str, Any]]:
-        """Return what it has logged so far, warnings and worse."""
+        """Return the warnings and errors logged so far."""
         return [json.loads(line) for line in self._log.read_text().splitlines() if line.startswith("{")]
 
     async def join(self) -> None:
         """Have the node join its cluster."""
         self.node_id = await self.do("join")
 
-    async def do(self, what: str, patience: float = PATIENCE, **given: Any) -> Any:
-        """Send a command, and return what it is answered.
+    async def do(self, what: str, patience: float = COMMAND_TIMEOUT, **given: Any) -> Any:
+        """Send a command, and return its result.
 
         Raises:
-            RuntimeError: If it is answered with an error, or the process ends.
+            RuntimeError: If the command fails or the process ends.
             TimeoutError: If there is no answer in time.
         """
         number = next(self._numbers)
@@ -150,19 +150,19 @@ class NodeProcess:
         return now
 
     async def killed(self) -> float:
-        """Kill it; return when that was."""
+        """Kill the process, and return the time of the kill."""
         at = self.signal(signal.SIGKILL)
         await self._process.wait()
         return at
 
     async def left(self) -> list[str]:
-        """Tell it to leave, wait until it has, and return the calls that it has handled.
+        """Make the node leave, wait for its exit, and return the calls that it has handled.
 
         Raises:
-            RuntimeError: If it does not end as it should.
+            RuntimeError: If the process does not exit cleanly.
         """
         self.signal(signal.SIGTERM)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(COMMAND_TIMEOUT):
             handled = await self._left
             code = await self._process.wait()
         if code != 0:
@@ -170,7 +170,7 @@ class NodeProcess:
         return handled
 
     async def end(self) -> None:
-        """End it, however it stands, and let its pipes go."""
+        """End the process if it still runs, and close its pipes."""
         if self.is_running:
             self._process.kill()
         await self._process.wait()
@@ -185,7 +185,7 @@ class NodeProcess:
         for future in (*self._answers.values(), self._ready, self._left):
             if not future.done():
                 future.set_exception(gone)
-                future.exception()  # whoever waits hears of it; nobody has to
+                future.exception()  # marks the error as retrieved, in case no task waits
 
     def _take(self, said: dict[str, Any]) -> None:
         match said:
@@ -207,4 +207,4 @@ class NodeProcess:
 
     def _last_words(self) -> str:
         lines = self._log.read_text().splitlines()
-        return lines[-1][-300:] if lines else "it wrote no log"
+        return lines[-1][-300:] if lines else "the node wrote no log"

@@ -25,22 +25,22 @@ __all__ = ["Purse", "passivated", "saves"]
 
 IN_FLIGHT = 256
 SAVES = 500
-"""Asks of one actor in a round, one after the other; as many bare statements."""
+"""The number of sequential asks in a round, and of bare statements."""
 WARM_UP = 1500
 PARTS = 5
-"""Turns that the two take in a round."""
+"""How often asks and bare statements alternate in a round."""
 
 
 @dataclass
 class Coins:
-    """A state."""
+    """The state of a `Purse`."""
 
     n: int = 0
     note: str = "x" * 80
 
 
 class Purse(DurableActor[Coins], name="chaos.Purse", idle_after=0.2):
-    """Is changed by each ask."""
+    """A durable actor whose state changes with each ask."""
 
     async def add(self, n: int) -> int:
         self.state.n += n
@@ -81,12 +81,12 @@ async def saves(rounds: int) -> AsyncGenerator[Figure, None]:
                     await ref.add(1)
 
             connection = _connect(Path(folder) / "bare.db")
-            # Both files are written until their logs grow no more: to grow a file costs more than to write in it.
+            # Warm up until both WALs stop growing: extending a file costs more than overwriting it.
             await asyncio.gather(ask(one, WARM_UP), *(ask(ref, 1) for ref in many))
             _bare(connection, WARM_UP)
             for _ in range(rounds):
                 bare, ours = 0.0, 0.0
-                for _ in range(PARTS):  # in turn: the disk is another one from second to second
+                for _ in range(PARTS):  # alternate, because the disk's speed varies from second to second
                     bare += _bare(connection, SAVES // PARTS) / PARTS
                     began = time.perf_counter()
                     await ask(one, SAVES // PARTS)
@@ -112,7 +112,7 @@ async def saves(rounds: int) -> AsyncGenerator[Figure, None]:
 
 
 async def passivated(count: int) -> AsyncGenerator[Figure, None]:
-    """Touch so many durable actors once, and let them go idle."""
+    """Call many durable actors once, and let them go idle."""
     each, reads = await left_by(count)
     what = f"{count:,} durable actors, touched once and idle: memory of each"
     yield Figure(what, f"{each:.0f} bytes", "<= 300", each <= 300)
@@ -120,10 +120,10 @@ async def passivated(count: int) -> AsyncGenerator[Figure, None]:
 
 
 async def left_by(count: int) -> tuple[float, float]:
-    """Return the bytes that each of so many idle actors leaves, and how many claims one takes to be back."""
+    """Return the bytes retained for each idle actor, and the number of claims that a reactivation takes."""
     with tempfile.TemporaryDirectory() as folder:
         async with Node(discovery=[], cluster=f"idle-{id(folder)}", store=f"sqlite:///{folder}/state.db") as node:
-            tracemalloc.start()  # before what a node keeps however many there are, such as its runners
+            tracemalloc.start()  # before the node's fixed allocations, such as its runners
             before = await _traced_after(node, range(1000))
             each = (await _traced_after(node, range(1000, 1000 + count)) - before) / count
             tracemalloc.stop()
@@ -133,7 +133,7 @@ async def left_by(count: int) -> tuple[float, float]:
 
 
 async def _traced_after(node: Node, keys: range) -> int:
-    """Touch actors, 500 at once, and return what is allocated when nothing remembers them."""
+    """Call actors, 500 at once, and return the allocated bytes after they are deactivated."""
     for first in range(0, len(keys), 500):
         await _touch(node, keys[first : first + 500])
     while len(node._router.routes):  # noqa: ASYNC110  they are forgotten after half a minute

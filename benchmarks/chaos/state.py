@@ -37,14 +37,14 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @dataclass
 class Journal:
-    """What was applied to one actor, and by which activations."""
+    """The operations applied to one actor, and the activations that applied them."""
 
     applied: list[str] = field(default_factory=list[str])
     epochs: list[int] = field(default_factory=list[int])
 
 
 class Ledger(DurableActor[Journal], name="chaos.Ledger"):
-    """Applies operations; the number of each is its answer."""
+    """Applies operations, and replies with the position of each."""
 
     async def apply(self, operation: str) -> int:
         journal = self.state
@@ -74,7 +74,7 @@ async def _write(node: Node, name: str) -> None:
 
 
 async def child(store: str, cluster: str, ports: list[int], number: int, name: str) -> None:
-    """One process: a member that writes with several hands, until it is killed."""
+    """Run a member with several concurrent writers, until the process is killed."""
     seeds = Seeds([f"127.0.0.1:{port}" for port in ports])
     listen = f"127.0.0.1:{ports[number]}"
     async with Node(cluster=cluster, listen=listen, discovery=[seeds], store=store) as node:
@@ -82,7 +82,7 @@ async def child(store: str, cluster: str, ports: list[int], number: int, name: s
 
 
 class _Process:
-    """A member that is started again when it was killed, and all that was ever acknowledged to it."""
+    """A member process that is restarted after a kill, with its acknowledged operations."""
 
     def __init__(self, arguments: list[str], number: int) -> None:
         self._arguments = arguments
@@ -119,7 +119,7 @@ class _Process:
 
 
 async def _judge(store: str, said: list[tuple[int, str, int]]) -> tuple[int, int, int, int]:
-    """Return how many acknowledged operations are lost, were applied twice, were answered wrongly; and the claims."""
+    """Return the numbers of lost, duplicated and wrongly answered operations, and of claims."""
     by_key: dict[int, list[tuple[str, int]]] = defaultdict(list)
     for key, operation, place in said:
         by_key[key].append((operation, place))
@@ -137,7 +137,7 @@ async def _judge(store: str, said: list[tuple[int, str, int]]) -> tuple[int, int
 
 
 async def durable(seconds: int) -> AsyncGenerator[Figure, None]:
-    """Kill and stop processes for so long, on SQLite and, where it is installed, on PostgreSQL."""
+    """Kill and pause processes that use SQLite and, if it is installed, PostgreSQL."""
     with tempfile.TemporaryDirectory() as folder:
         async for figure in _on(f"sqlite:///{folder}/state.db", "SQLite", seconds):
             yield figure

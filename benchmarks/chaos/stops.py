@@ -22,36 +22,35 @@ __all__ = ["stops"]
 
 KEYS = range(100)
 SHOWN = 5
-"""So many of the victim's workers show themselves."""
+"""The number of the victim's workers that send heartbeats."""
 
 SHORT, LONG = 0.5, 5.0
 """Seconds that a process is stopped for."""
 
 BLOCKED = 8.0
-"""Seconds that a handler keeps its event loop."""
+"""Seconds for which a handler blocks its event loop."""
 
 HELD = 4.0
-"""Seconds that a handler keeps the global lock."""
+"""Seconds for which a handler holds the GIL."""
 
 SUSPICION = 4.0
-"""Seconds within which a node that is silent for too long is lost; after that nothing more comes."""
+"""Seconds within which a silent node is evicted, if it is evicted at all."""
 
 WATCHED = 1.0
 """Seconds to wait for effects that should not come."""
 
 
 @dataclass(slots=True)
-class Stood:
-    """What came of nodes that stood still.
+class PauseResults:
+    """The results of pausing nodes.
 
     Attributes:
-        rounds: How often one did.
-        evicted: How often it was then lost for the others.
-        released: Effects of it, or of an activation that it had before, that arrived after it went on, and
-            after a later activation of the key.
-        disorder: What else went backwards, in words.
-        served: How often all its keys answered elsewhere meanwhile.
-        rejoined: Seconds from when it went on until all were one cluster again.
+        rounds: The number of pauses.
+        evicted: How often the paused node was evicted.
+        released: Stale heartbeats that arrived after the node resumed, and after a newer activation of the key.
+        disorder: Descriptions of other epochs that went backwards.
+        served: How often all of the node's keys answered elsewhere during the pause.
+        rejoined: Seconds from resuming until all nodes were one cluster again.
     """
 
     rounds: int = 0
@@ -63,7 +62,7 @@ class Stood:
 
     @property
     def is_clean(self) -> bool:
-        """Whether nothing was done twice."""
+        """Whether there was no stale effect."""
         return not self.released and not self.disorder
 
     @property
@@ -76,7 +75,7 @@ class Stood:
 
 
 async def stops(rounds: int) -> AsyncGenerator[Figure, None]:
-    """Stop processes; in fewer rounds, block loops and hold the lock."""
+    """Pause processes. In fewer rounds, also block event loops and hold the GIL."""
     short, few = max(1, rounds * 2 // 5), max(1, rounds // 10)
     changed = await stopped_briefly(short)
     yield Figure(f"SIGSTOP for {SHORT} s", f"{short - changed} of {short} kept", "no eviction", changed == 0)
@@ -88,18 +87,18 @@ async def stops(rounds: int) -> AsyncGenerator[Figure, None]:
     kept = f"{few - changed} of {few} kept"
     yield Figure(f"a handler in time.sleep({BLOCKED:.0f})", kept, "no eviction", changed == 0)
     stood = await held(few)
-    what, target = f"a handler that holds the global lock for {HELD:.0f} s", f"{few} of {few}"
+    what, target = f"a handler that holds the GIL for {HELD:.0f} s", f"{few} of {few}"
     yield Figure(what, f"{stood.served} of {few} served elsewhere, {stood.back}", target, stood.served == few)
     yield _effects_of(stood)
 
 
-def _effects_of(stood: Stood) -> Figure:
+def _effects_of(stood: PauseResults) -> Figure:
     said = f"{stood.released} released, {len(stood.disorder)} out of order{stood.first_disorder}"
     return Figure("  stale effects afterwards", said, "0, 0", stood.is_clean)
 
 
 async def stopped_briefly(rounds: int) -> int:
-    """Stop a node for `SHORT`, so many times; return how often the view changed."""
+    """Pause a node for `SHORT` in each round; return how often the view changed."""
     changed = 0
     async with cluster(5) as found:
         for number in range(rounds):
@@ -115,7 +114,7 @@ async def stopped_briefly(rounds: int) -> int:
 
 
 async def blocked(rounds: int) -> int:
-    """Have a handler block the loop of its node for `BLOCKED`, so many times; return how often the view changed."""
+    """Block a node's event loop for `BLOCKED` in each round; return how often the view changed."""
     changed = 0
     async with cluster(5) as found:
         for number in range(rounds):
@@ -130,31 +129,31 @@ async def blocked(rounds: int) -> int:
     return changed
 
 
-async def stopped(rounds: int, lasts: float = LONG, **config: Any) -> Stood:
-    """Stop the process of an owner for a while, so many times."""
-    stood = Stood()
+async def stopped(rounds: int, lasts: float = LONG, **config: Any) -> PauseResults:
+    """Pause an owner's process in each round."""
+    stood = PauseResults()
     async with cluster(5, **config) as found:
         for number in range(rounds):
-            async with _standing(found, shuffled(found.processes, number)[0], lasts, stood) as (victim, _, _):
+            async with _observing_pause(found, shuffled(found.processes, number)[0], lasts, stood) as (victim, _, _):
                 victim.signal(signal.SIGSTOP)
     return stood
 
 
-async def held(rounds: int) -> Stood:
-    """Have a handler hold the global lock of an owner for `HELD`, so many times."""
-    stood = Stood()
+async def held(rounds: int) -> PauseResults:
+    """Hold an owner's GIL for `HELD` in each round."""
+    stood = PauseResults()
     async with cluster(5) as found:
         for number in range(rounds):
-            async with _standing(found, shuffled(found.processes, number)[0], HELD, stood) as (_, witness, keys):
+            async with _observing_pause(found, shuffled(found.processes, number)[0], HELD, stood) as (_, witness, keys):
                 await witness.do("freeze", key=keys[0], how="hold", seconds=HELD)
     return stood
 
 
 @asynccontextmanager
-async def _standing(
-    found: Cluster, victim: NodeProcess, lasts: float, stood: Stood
+async def _observing_pause(
+    found: Cluster, victim: NodeProcess, lasts: float, stood: PauseResults
 ) -> AsyncIterator[tuple[NodeProcess, NodeProcess, list[int]]]:
-    """Have workers of the victim show themselves, let the block freeze it, and look at what arrives."""
+    """Start heartbeats on the victim, let the block pause the victim, and check the heartbeats that arrive."""
     witness = found.others(victim)[0]
     keys = (await found.owners(KEYS, witness))[victim.node_id][:SHOWN]
     await witness.do("collect")
@@ -163,7 +162,7 @@ async def _standing(
     seen = await _effects(witness)
     if {key for _, key, _, _ in seen} != set(keys):
         raise RuntimeError(f"not all of {keys} show themselves: {seen[-5:]}")
-    assert victim.view is not None, "it has joined"
+    assert victim.view is not None, "the node has joined"
     [run] = [member[:2] for member in victim.view.members if member[0] == victim.node_id]
 
     yield victim, witness, keys
@@ -177,7 +176,7 @@ async def _standing(
     seen += await _effects(witness)
     await asked([witness], keys)  # the frozen one, too
     await witness.do("hide", keys=keys)
-    assert witness.view is not None, "it has joined"
+    assert witness.view is not None, "the node has joined"
     is_evicted = run not in [member[:2] for member in witness.view.members]
     stood.rounds += 1
     stood.evicted += is_evicted

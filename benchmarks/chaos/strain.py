@@ -18,7 +18,7 @@ from .network import lossy, why_not, without_udp
 __all__ = ["idle", "strain"]
 
 LOSS = 20
-"""Of a hundred datagrams."""
+"""The percentage of datagrams to drop."""
 
 UDP_WARNING = "answers over TCP only"
 """Part of the warning that a peer's datagrams are lost."""
@@ -27,7 +27,7 @@ BUSY = "while True: pass"
 
 
 async def strain(lasts: float) -> AsyncGenerator[Figure, None]:
-    """Saturate the processors, lose datagrams, block them, each for so many seconds."""
+    """Saturate the CPUs, then drop some datagrams, then drop all, each for the given duration."""
     async with cluster(5) as found, busy(os.cpu_count() or 1):
         yield _kept(f"all processors busy for {lasts:.0f} s", *await evicted(found, lasts))
     losing, blocking = f"{LOSS} % of the datagrams lost for {lasts:.0f} s", f"UDP blocked for {lasts:.0f} s"
@@ -49,7 +49,7 @@ async def strain(lasts: float) -> AsyncGenerator[Figure, None]:
 
 def _everywhere(found: Cluster, do: Callable[[Host], None]) -> None:
     for process in found.processes:
-        assert process.host is not None, "it is on a LAN"
+        assert process.host is not None, "the node runs in a network namespace"
         do(process.host)
 
 
@@ -58,7 +58,7 @@ def _kept(what: str, lost: int, changes: int) -> Figure:
 
 
 async def evicted(found: Cluster, lasts: float) -> tuple[int, int]:
-    """Wait for so many seconds; return how many members were declared lost, and how often views changed."""
+    """Wait, and return how many members were declared lost meanwhile and how often views changed."""
     before = [len(process.seen) for process in found.processes]
     await asyncio.sleep(lasts)
     changes = sum(len(process.seen) - had for process, had in zip(found.processes, before, strict=True))
@@ -67,7 +67,7 @@ async def evicted(found: Cluster, lasts: float) -> tuple[int, int]:
 
 
 def warnings_each(found: Cluster) -> tuple[int, int]:
-    """Return how often a node has warned of lost datagrams about a peer, at least and at most."""
+    """Return the minimum and maximum number of lost-datagram warnings per node and peer."""
     said: list[int] = []
     for process in found.processes:
         texts = [str(line) for line in process.log() if UDP_WARNING in str(line)]
@@ -80,7 +80,7 @@ def warnings_each(found: Cluster) -> tuple[int, int]:
 
 @asynccontextmanager
 async def busy(count: int) -> AsyncIterator[None]:
-    """Keep so many processors busy, twice over."""
+    """Run two busy processes for each CPU."""
     started = [await asyncio.create_subprocess_exec(sys.executable, "-c", BUSY) for _ in range(2 * count)]
     try:
         yield
@@ -91,7 +91,7 @@ async def busy(count: int) -> AsyncIterator[None]:
 
 
 async def idle(lasts: float) -> AsyncGenerator[Figure, None]:
-    """Do nothing on five nodes, and see what that costs each, for so many seconds."""
+    """Measure the cost of each of five idle nodes."""
     what, reason = f"five idle nodes for {lasts:.0f} s, each: processor", why_not()
     if reason is not None:
         async with cluster(5) as found:
@@ -108,7 +108,7 @@ async def idle(lasts: float) -> AsyncGenerator[Figure, None]:
 
 
 async def _costs(found: Cluster, lasts: float) -> list[dict[str, float]]:
-    await asyncio.sleep(2.0)  # what a start leaves to do
+    await asyncio.sleep(2.0)  # lets start-up work finish
     before = [await process.do("cost") for process in found.processes]
     await asyncio.sleep(lasts)
     after = [await process.do("cost") for process in found.processes]

@@ -1,4 +1,4 @@
-"""Trees: how soon the permanent actors of a killed node are live again, after the view without it."""
+"""Measures how soon the permanent actors of a killed node restart after its eviction."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["trees"]
 
 
 async def trees(rounds: int) -> AsyncGenerator[Figure, None]:
-    """Kill the node of so many actors, so often; a figure is the slowest round."""
+    """Kill the node that hosts the actors in each round, and report the slowest round."""
     for count, target in TARGETS.items():
         found = [(await restarts(count))["view to all live"] for _ in range(rounds)]
         slowest = max(found)

@@ -27,7 +27,7 @@ from .figures import Figure
 __all__ = [
     "BLOCK",
     "Cuts",
-    "Storm",
+    "WriteCounts",
     "cut",
     "numbered",
     "numbers_in",
@@ -39,14 +39,14 @@ __all__ = [
 ]
 
 BLOCK = 512
-"""Bytes that a disk writes whole."""
+"""Bytes that a disk writes atomically."""
 CUTS = 1000
-"""Power cuts, at least."""
+"""The minimum number of power cuts."""
 ROWS, ROUNDS = 20, 5
 
 
 async def writes(stale: int) -> AsyncGenerator[Figure, None]:
-    """Say so many stale writes to each store, and cut the power a thousand times."""
+    """Send stale writes to each store, and simulate `CUTS` power cuts."""
     with tempfile.TemporaryDirectory() as folder:
         for name, address in (("memory", "memory:"), ("SQLite", f"sqlite:///{folder}/state.db")):
             yield await _stale(name, address, stale)
@@ -64,7 +64,7 @@ async def writes(stale: int) -> AsyncGenerator[Figure, None]:
             (where := Path(folder) / f"cut-{seed}").mkdir()
             found += await power_cuts(where, seed)
             seed += 1
-    what = f"{found.count:,} power cuts in the middle of a commit or of a copy back, on SQLite"
+    what = f"{found.count:,} power cuts in the middle of a commit or of a checkpoint, on SQLite"
     measured = f"{found.lost} lost, {found.invented} not asked for"
     yield Figure(what, measured, "0, 0", not (found.lost or found.invented))
 
@@ -81,14 +81,14 @@ async def _stale(name: str, address: str, count: int) -> Figure:
 
 
 @dataclass
-class Storm:
-    """What became of writes.
+class WriteCounts:
+    """Counts of writes by outcome.
 
     Attributes:
-        stale: Those of activations that others had followed.
-        committed: Of these, those that took effect.
-        good: Those of the newest activations.
-        refused: Of these, those that did not.
+        stale: Writes by superseded activations.
+        committed: Stale writes that took effect.
+        good: Writes by the newest activations.
+        refused: Good writes that were refused.
     """
 
     stale: int = 0
@@ -97,9 +97,9 @@ class Storm:
     refused: int = 0
 
 
-async def stale_writes(store: Store, count: int) -> Storm:
-    """Have activations that were fenced write, between claims and writes of those that were not."""
-    found = Storm()
+async def stale_writes(store: Store, count: int) -> WriteCounts:
+    """Mix writes of fenced activations with claims and writes of current activations."""
+    found = WriteCounts()
     vers = {f"s{number}": await _claimed(store, f"s{number}") for number in range(ROWS)}
 
     async def storm(id: str) -> None:
@@ -137,12 +137,12 @@ def _write(ver: int, payload: bytes, id: str) -> Write:
 
 @dataclass
 class Cuts:
-    """What was found after power cuts.
+    """Counts of power cuts by outcome.
 
     Attributes:
-        count: How many.
-        lost: Those after which an acknowledged write was not there.
-        invented: Those after which something was there that nobody had written.
+        count: All cuts.
+        lost: Cuts that lost an acknowledged write.
+        invented: Cuts that left data which was never written.
     """
 
     count: int = 0
@@ -154,13 +154,13 @@ class Cuts:
 
 
 def numbered(id: str, ver: int, number: int, size: int = 100) -> Write:
-    """Return a write of a number, with a reply that has it, too."""
+    """Return a write whose state and stored reply both hold the number."""
     payload = b"%d " % number + b"." * size
     return Write(id, ver, os.urandom(16), 1, payload, replies=(Reply(f"k{number}", b"%d" % number, time.time() + 60),))
 
 
 def numbers_in(path: Path) -> dict[str, int]:
-    """Return what each row holds, as whoever comes after a crash finds it; its replies must be there, too."""
+    """Return each row's number after crash recovery. The row's replies must be present too."""
     connection = sqlite3.connect(path)
     try:
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
@@ -177,12 +177,12 @@ def numbers_in(path: Path) -> dict[str, int]:
 
 
 def on_disk(*paths: Path) -> list[bytes]:
-    """Return what files hold."""
+    """Return the contents of the files."""
     return [path.read_bytes() for path in paths]
 
 
 def cut(there: Path, file: bytes, log: bytes) -> dict[str, int]:
-    """Return what is found after a power cut left this of a file and its log."""
+    """Return the data recovered from the given contents of a database and its WAL."""
     there.write_bytes(file)
     Path(f"{there}-wal").write_bytes(log)
     Path(f"{there}-shm").unlink(missing_ok=True)
@@ -190,7 +190,7 @@ def cut(there: Path, file: bytes, log: bytes) -> dict[str, int]:
 
 
 def torn(old: bytes, new: bytes, block: int, chance: random.Random) -> bytes:
-    """Return what may be on the disk while `new` is written over `old` and nothing is synced: some of its blocks."""
+    """Return a mix of the blocks of `old` and `new`, as an unsynced write may leave on disk."""
     whole = bytearray(old.ljust(len(new), b"\0"))
     for at in range(0, len(new), block):
         if new[at : at + block] != bytes(whole[at : at + block]) and chance.random() < 0.5:
@@ -209,7 +209,7 @@ class _Powered:
     vers: dict[str, int] = field(default_factory=dict[str, int])
 
     def cut(self, file: bytes, log: bytes, newest: dict[str, int]) -> None:
-        """Look at what a cut leaves; `newest` was being written."""
+        """Check the data that a cut leaves while `newest` is being written."""
         there = cut(self.folder / "cut.db", file, log)
         self.found.count += 1
         self.found.lost += any(
@@ -231,7 +231,7 @@ class _Powered:
 
 
 async def power_cuts(folder: Path, seed: int) -> Cuts:
-    """Cut between any two steps: while a commit is written, while the log is copied back, while it is begun anew."""
+    """Simulate cuts during a commit, during a checkpoint, and while the WAL is restarted."""
     here = folder / "state.db"
     log = Path(f"{here}-wal")
     store, disk = SQLiteStore(here), _Powered(folder, random.Random(seed))

@@ -20,7 +20,7 @@ from typing import Any
 HERE = Path(__file__).parent
 FOUND = HERE / "found"
 MEMORY_MB = 768
-"""Of the whole process, the interpreter and what atheris needs in it."""
+"""The memory limit of the whole process, including the interpreter and atheris."""
 LONGEST = 1 << 16
 HANG = 10
 """Seconds after which an input counts as a hang."""

@@ -117,7 +117,7 @@ def batches() -> dict[str, bytes]:
 
 
 def claims() -> dict[str, bytes]:
-    """Return what claims more than it holds."""
+    """Return inputs that declare more data than they hold."""
     huge = b"\xdd\x7f\xff\xff\xff"
     return {
         "claim": huge,
@@ -162,7 +162,7 @@ def write(target: str, files: dict[str, bytes]) -> None:
 
 
 def main() -> None:
-    """Write them all."""
+    """Write the corpus of every target."""
     hello = pack(
         {
             "protocol": [1, 1],

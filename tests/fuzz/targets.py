@@ -38,7 +38,7 @@ PEER = "peer"
 
 
 class Echo(Actor, expose=True):
-    """Sends back what it gets: what was decoded is packed again."""
+    """Returns its argument, so that decoded values are encoded again."""
 
     async def say(self, what: Any = None) -> Any:
         return what
@@ -55,7 +55,7 @@ def codec_of(bounds: Bounds) -> Codec:
     )
 
 
-# ---- for strangers -----------------------------------------------------------------------------------
+# ---- before authentication --------------------------------------------------------------------------------
 
 
 def preamble(data: bytes) -> None:
@@ -65,7 +65,7 @@ def preamble(data: bytes) -> None:
 
 
 def datagram(data: bytes) -> None:
-    """A datagram, before anybody is believed."""
+    """An unauthenticated datagram."""
     seal = _seal()
     before = len(seal)
     assert not isinstance(seal.open(data, "me", 1), bytes)
@@ -83,7 +83,7 @@ def certificate(data: bytes) -> None:
         identity_of(data)
 
 
-# ---- for whoever has the secret ------------------------------------------------------------------------
+# ---- after authentication --------------------------------------------------------------------------------
 
 
 def membership(data: bytes) -> None:
@@ -103,7 +103,7 @@ def membership_frames(data: bytes) -> None:
 
 
 def hello(data: bytes) -> None:
-    """What a peer says first, and what a node makes of it."""
+    """A peer's hello, and its validation."""
     node = _node().node
     try:
         said = hello_of(data)
@@ -125,7 +125,7 @@ def value(data: bytes) -> None:
 
 
 def client_value(data: bytes) -> None:
-    """A value, from a client: what it takes is bounded by what it weighs."""
+    """A value from a client. Its memory must be bounded by its computed weight."""
     _unpacked(_codec(True), data)
     with contextlib.suppress(ValueError):
         check_msgpack(data)
@@ -146,12 +146,12 @@ def _unpacked(codec: Codec, data: bytes) -> None:
 
 def frames(data: bytes) -> None:
     """A batch of frames, from a member whose link is up."""
-    _node().hear(HEAD.pack(len(data)) + data)
+    _node().feed(HEAD.pack(len(data)) + data)
 
 
 def stream(data: bytes) -> None:
-    """All that comes over a link: batches and pieces, as they are cut."""
-    _node().hear(data)
+    """A link's byte stream of batches and pieces."""
+    _node().feed(data)
 
 
 def large_message(data: bytes) -> None:
@@ -161,7 +161,7 @@ def large_message(data: bytes) -> None:
     pieces = b"".join(
         PIECE_HEAD.pack(PIECE_BIT | (len(part) + 4), 1) + part for part in (head[:5], head[5:], buffer) if part
     )
-    _node().hear(HEAD.pack(len(announced)) + announced + pieces)
+    _node().feed(HEAD.pack(len(announced)) + announced + pieces)
 
 
 def client_call(data: bytes) -> None:
@@ -181,12 +181,12 @@ def client_call(data: bytes) -> None:
         TypeError,
         LookupError,
         UnpackException,
-    ):  # what ends a connection
+    ):  # the errors that close a connection
         return
 
 
 def client_arguments(data: bytes) -> None:
-    """What is sealed in a client's call, and how a gateway names its client."""
+    """The packed arguments of a client's call, and the caller identity that a gateway adds."""
     with contextlib.suppress(CodecError):
         _seals().arguments(data)
     with contextlib.suppress(CodecError):
@@ -202,7 +202,7 @@ def _seals() -> Seals:
 
 
 class Bench:
-    """A node that runs, and whose one peer is whatever bytes are given."""
+    """A running node whose only peer sends the fuzzer's input."""
 
     def __init__(self) -> None:
         self.loop = loop = asyncio.new_event_loop()
@@ -218,8 +218,8 @@ class Bench:
         node._parts.peers._stopped = True  # it dials nobody
         node._cluster_events._follow(View("fuzz", 1, members))
 
-    def hear(self, data: bytes) -> None:
-        """Let the peer connect, say this, and hang up."""
+    def feed(self, data: bytes) -> None:
+        """Let the peer connect, send the data, and disconnect."""
         self.loop.run_until_complete(self._hear(data))
         if self.faults:
             fault, self.faults = self.faults[0], []
@@ -248,7 +248,7 @@ class Bench:
 
 
 def _nothing(*_: Any) -> None:
-    """Take no notice."""
+    """Do nothing."""
 
 
 @functools.cache
@@ -275,4 +275,4 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
         client_arguments,
     )
 }
-"""By name: what is fuzzed."""
+"""The fuzz targets by name."""

@@ -16,26 +16,26 @@ ECHO = "tests.fuzz.targets:Echo"
 
 
 class Wire(asyncio.Transport):
-    """Takes everything and sends it nowhere."""
+    """A transport that discards all writes."""
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Forget it."""
+        """Discard the data."""
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        """Forget them."""
+        """Discard the data."""
 
     def close(self) -> None:
-        """Do nothing: whoever uses it ends the connection."""
+        """Do nothing: the caller ends the connection."""
 
     def abort(self) -> None:
         """Do nothing."""
 
     def get_write_buffer_size(self) -> int:
-        """Return that all has left."""
+        """Report an empty buffer."""
         return 0
 
 
 def defined() -> bytes:
-    """Return the batch that lets the message 1 be `Echo.say`."""
+    """Return the batch that defines message 1 as `Echo.say`."""
     frame: bytes = _msgpack.packb([DEFINE, 1, ECHO, "say", False, None])
     return HEAD.pack(len(frame)) + frame

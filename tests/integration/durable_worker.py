@@ -55,7 +55,7 @@ async def write(node: Node, name: str, chance: random.Random) -> None:
 
 
 async def main(store: str, name: str) -> None:
-    """Write with four hands."""
+    """Run four concurrent writers."""
     async with Node(cluster=name, discovery=[], store=store) as node:
         await asyncio.gather(*(write(node, f"{name}.{hand}", random.Random(f"{name}.{hand}")) for hand in range(4)))
 

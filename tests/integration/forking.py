@@ -45,8 +45,8 @@ node = Node()
 page = node.ref(Page, "front")
 
 
-async def child_says(work: Callable[[], Any]) -> Any:
-    """Fork a child, and return what it says; the parent's node goes on meanwhile."""
+async def result_of_child(work: Callable[[], Any]) -> Any:
+    """Fork a child, and return its result. The parent's node keeps running."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:
@@ -66,7 +66,7 @@ async def child_says(work: Callable[[], Any]) -> Any:
 
 
 async def work(is_last: int, gate: int) -> dict[str, Any]:
-    """Serve as one of several workers, until all have."""
+    """Serve as one of several workers, until all have finished."""
     early = node.id
     async with node:
         await node.wait_for_members(WORKERS, 20)
@@ -102,7 +102,7 @@ def preload() -> list[Any]:
 
 
 async def misused() -> list[str]:
-    """Use the parent's node; return what is said about it."""
+    """Use the parent's node, and return the error text."""
     said: list[str] = []
     uses: list[Callable[[], Any]] = [lambda: page.hit(), lambda: node.stop(page), lambda: node.wait_for_members(1)]
     for use in uses:
@@ -133,18 +133,18 @@ def by_multiprocessing(said: Any) -> None:
 
 
 async def running() -> dict[str, Any]:
-    """Fork in several ways; say what the children have, and what the parent has after each."""
+    """Fork in several ways, and report the state of the child and the parent after each."""
     seen: dict[str, Any] = {"signals": []}
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, seen["signals"].append, "of the child")
     async with node:
         total = node.ref(Total, "all")
         totals = [await total.add()]
         seen["id"] = node.id
-        seen["misused"] = await child_says(lambda: asyncio.run(misused()))
+        seen["misused"] = await result_of_child(lambda: asyncio.run(misused()))
         totals.append(await total.add())
-        seen["own"] = await child_says(lambda: asyncio.run(own()))
+        seen["own"] = await result_of_child(lambda: asyncio.run(own()))
         totals.append(await total.add())
-        await child_says(signalled)
+        await result_of_child(signalled)
         context = multiprocessing.get_context("fork")
         said = context.Queue()
         process = context.Process(target=by_multiprocessing, args=(said,))
@@ -155,7 +155,7 @@ async def running() -> dict[str, Any]:
         for ends in (True, False):
             try:
                 child = await page.fork(ends=ends)
-            except RingcastError:  # a child that goes on where its parent was
+            except RingcastError:  # in the child, which continues the parent's turn
                 os._exit(7)
             _, status = await asyncio.to_thread(os.waitpid, child, 0)  # and the loop is still woken by threads
             seen[f"ends {ends}"] = os.waitstatus_to_exitcode(status)
@@ -164,7 +164,7 @@ async def running() -> dict[str, Any]:
 
 
 async def hold() -> None:
-    """Run beside a child that lives on, until somebody kills this process."""
+    """Run with a child that outlives this process, until killed."""
     async with node:
         await page.hit()
         if not os.fork():

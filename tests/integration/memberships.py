@@ -30,11 +30,11 @@ T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 
 LIMIT = 20.0
-"""Seconds after which a test gives up; nothing waits for it to pass."""
+"""The timeout in seconds, which only a failing test reaches."""
 
 
 SECRET = Secret((new_key(1),))
-"""What all memberships have in common that are given no other."""
+"""The default secret of the test memberships."""
 
 
 def trust_of(name: str, cluster: str = "test", *keys: Key, is_encrypted: bool = True) -> Trust:
@@ -47,7 +47,7 @@ CLASS = "shop:Cart"
 
 
 def shares_of(view: View, node_id: str) -> dict[str, int]:
-    """Deal the partitions of one class out in turn to those who do not leave."""
+    """Assign one class's partitions round-robin to the members that are not leaving."""
     names = [member.id for member in view.members if not member.leaving]
     if node_id not in names:
         return {CLASS: 0}
@@ -55,7 +55,7 @@ def shares_of(view: View, node_id: str) -> dict[str, int]:
 
 
 class Recorder:
-    """One membership and what it told, brought to the test's loop."""
+    """Records one membership's events on the test's loop."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class Recorder:
 
     def _on_fence(self, why: str, me: Member) -> None:
         self._collect(self.fences)((why, me))
-        self.gate.passed()  # nothing acts here
+        self.gate.passed()  # there are no actors to stop
 
     def _collect(self, into: list[T]) -> Callable[[T], None]:
         def add(item: T) -> None:
@@ -131,7 +131,7 @@ class Recorder:
                 await self._changed.wait()
 
     async def until_members(self, names: Iterable[str]) -> None:
-        """Wait for the view of exactly these; all its events have been told by then."""
+        """Wait for a view of exactly these members, and for all of its events."""
         expected = sorted(names)
 
         def are_in_view() -> bool:
@@ -141,12 +141,12 @@ class Recorder:
         await self.until(are_in_view)
 
     async def until_open(self) -> None:
-        """Wait until all that belongs here by the view is open here."""
+        """Wait until all partitions that the view assigns to this node are open."""
         mine = shares_of(self.membership.view, self.membership.me.id)[CLASS]
         await self.until(lambda: CLASS in self.membership.shares and self.membership.shares[CLASS].open == mine)
 
     async def leave(self) -> None:
-        """Leave as a node does: announced, released, and only then gone."""
+        """Leave as a node does: announce, release the partitions, then stop."""
         async with asyncio.timeout(LIMIT):
             await self.membership.announce_leaving()
             await self.membership.release()
@@ -184,7 +184,7 @@ def free_addresses(count: int) -> list[str]:
 async def raw_dial(
     recorder: Recorder, channel: bytes | None = MEMBERSHIP
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Dial a membership's port as anybody can, say what the connection is for, and close it at the end."""
+    """Open an unauthenticated connection to a membership's port, and send the preamble."""
     host, port = recorder.membership.address.split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     try:

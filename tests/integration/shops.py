@@ -16,7 +16,7 @@ from typing import Any
 from ringcast import Node, Seeds
 
 LIMIT = 20.0
-"""Seconds for anything here to happen: much longer than it takes, much shorter than for ever."""
+"""A generous timeout for every wait, in seconds."""
 
 SHOP = """
 import asyncio
@@ -43,7 +43,7 @@ class Up:
     process: asyncio.subprocess.Process
 
     async def ready(self) -> dict[str, Any]:
-        """Return what the next node to be ready says."""
+        """Return the next node's ready message."""
         assert self.process.stdout is not None
         async with asyncio.timeout(LIMIT):
             line = await self.process.stdout.readline()
@@ -89,7 +89,7 @@ class Shop:
         return process.returncode, out.decode(), err.decode()
 
     async def tell(self, *arguments: str) -> dict[str, Any]:
-        """Return the JSON document of a listing that finds nothing wrong."""
+        """Run a command that must succeed, and return its JSON output."""
         code, out, err = await self.say(*arguments, "--json")
         assert (code, err) == (0, "")
         document: dict[str, Any] = json.loads(out)

@@ -64,7 +64,7 @@ async def test_a_dial_that_has_begun_is_void_by_what_is_told_from_then_on() -> N
             await asyncio.sleep(0)
         link = two._parts.peers.links[one.id]
         assert link.connection is not None
-        link.down(link.connection, "it is to be dialled anew")
+        link.down(link.connection, "forcing a reconnect")
         asking = asyncio.ensure_future(ref.say("hello"))
         while one.id not in two._parts.peers._dials:  # noqa: ASYNC110
             await asyncio.sleep(0)

@@ -39,7 +39,7 @@ async def a_cluster_on(count: int, profile: str) -> AsyncIterator[tuple[Cluster,
 
 
 def host_of(process: NodeProcess) -> Host:
-    assert process.host is not None, "it is on a LAN"
+    assert process.host is not None, "the node runs in a network namespace"
     return process.host
 
 

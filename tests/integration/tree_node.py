@@ -37,7 +37,7 @@ class Leaf(Actor, name="test.Leaf"):
 
 
 class Parent(Actor, name="test.Parent"):
-    """Has children with names, and without, that it starts when it is told to."""
+    """Spawns named and unnamed children on request."""
 
     async def where(self) -> int:
         return os.getpid()
@@ -53,7 +53,7 @@ class Parent(Actor, name="test.Parent"):
 
 
 class Tree(Supervisor, name="test.Tree"):
-    """Three leaves; its supervisor class needs nothing, so it is started by its name."""
+    """A supervisor of three leaves. It takes no arguments, so it can be started by name."""
 
     def children(self) -> Sequence[ChildSpec]:
         return [ChildSpec(props(Leaf, f"leaf {n}"), name=f"leaf{n}") for n in range(3)]

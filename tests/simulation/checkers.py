@@ -21,15 +21,13 @@ class Held:
 
 
 class Checker:
-    """Watches views and leases of a whole world.
+    """Checks the views and leases of a whole world.
 
-    * One decided view per number and lineage.
-    * While or after anybody has a lease under a view, nobody whom that view does not name has
-      one under an older view of the same lineage. (Who is named hands over first.)
-    * No effect of an activation follows one of an activation that was opened in a later view.
-    * A member installs every view of its lineage in turn, so that it cannot miss one that left
-      it out.
-    * The run that a node id stands for never goes back to an older one.
+    * Each lineage has one decided view per number.
+    * Once any node has a lease under a view, no node outside that view has a lease under an older view of the lineage.
+    * No effect of an activation follows an effect of an activation from a later view.
+    * A member installs every view of its lineage in order, so it cannot miss a view that excludes it.
+    * A node id never goes back to an older run.
     """
 
     def __init__(self) -> None:
@@ -58,7 +56,7 @@ class Checker:
         self.views = len(self._views)
 
     def _check_runs(self, view: View) -> None:
-        """Among the views of a lineage the run that a node id stands for never goes back."""
+        """Check that no node id goes back to an older run within a lineage."""
         for number, step in ((view.number - 1, 1), (view.number + 1, -1)):
             other = self._views.get((view.lineage, number))
             for member in other.members if other is not None else ():
@@ -81,7 +79,7 @@ class Checker:
                 self._compare(other, view, now)
 
     def on_effect(self, name: str, lineage: str, partition: int, opened_in: int) -> None:
-        """An activation, opened in this view, has acted."""
+        """Check an effect of an activation that was opened in the given view."""
         self.effects += 1
         last, by = self._effects.get((lineage, partition), (0, name))
         if opened_in < last or (opened_in == last and by != name):

@@ -10,25 +10,25 @@ from ringcast.discovery.agreement.joining import Founding
 from tests.simulation.world import World
 
 RECOVERY_SECONDS = 10.0
-"""So long after the last heal there must be one lineage that serves."""
+"""Seconds after the last heal within which exactly one lineage must serve."""
 
 CALM = 0.15
 
 
 @dataclass(slots=True)
-class Told:
-    """How a story went."""
+class Outcome:
+    """The outcome of a scenario."""
 
     world: World
     faults: list[str]
 
 
 class Stuck(AssertionError):
-    """There is no one serving lineage long after the last fault."""
+    """The nodes did not recover to one serving lineage after the last fault."""
 
 
-def tell(seed: int, prepare: Callable[[World], None] | None = None) -> Told:
-    """Tell the story of one seed to its end; what is broken on the way is raised."""
+def run_story(seed: int, prepare: Callable[[World], None] | None = None) -> Outcome:
+    """Run one seed's scenario, and raise if an invariant is violated."""
     rng = random.Random(seed)
     size = rng.choice((1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 7))
     trusts = rng.random() < 0.85
@@ -36,7 +36,7 @@ def tell(seed: int, prepare: Callable[[World], None] | None = None) -> Told:
     faults: list[str] = [f"{size} machines, refusal {'trusted' if trusts else 'not trusted'}"]
     if prepare is not None:
         prepare(world)
-    # Without proof only those with a record bring a lost quorum back.
+    # Without proofs of death, only nodes with a voter record can restore a lost quorum.
     disks = rng.choice((0.0, 0.5, 1.0)) if trusts else 1.0
     if rng.random() < 0.2:
         world.founding = Founding(expect=size)
@@ -50,30 +50,30 @@ def tell(seed: int, prepare: Callable[[World], None] | None = None) -> Told:
         world.run(rng.choice((0.0, 0.0, rng.uniform(0, 2.0))))
     world.run(rng.uniform(0.5, 4.0))
     for _ in range(rng.randrange(12)):
-        story.happen()
+        story.inject()
         world.run(rng.choice((rng.uniform(0, 0.2), rng.uniform(0, 1.5), rng.uniform(0, 5.0))))
     story.end()
     recover(world, faults)
-    return Told(world, faults)
+    return Outcome(world, faults)
 
 
 def recover(world: World, faults: list[str]) -> None:
-    """See to it that there is one lineage that serves, soon and for good; an operator helps where only a person can."""
+    """Check that one stable lineage serves in time. Act as the operator where the protocol needs one."""
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
-        # Proof of deaths can die with those who had it; then the protocol waits for a person.
+        # If all nodes with a proof of death have died, the protocol needs an operator.
         for machine in world.hopeless():
             faults.append(f"{world.now - 100:.3f} dissolve {machine.name}")
             world.dissolve(machine)
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         raise Stuck("; ".join(world.trouble()))
     world.run(1.0)
-    # Somebody may be leaving at this very moment.
+    # A node may still be leaving.
     if world.run(2.0, lambda: not world.trouble()) >= 2.0:
-        raise Stuck("it did not last: " + "; ".join(world.trouble()))
+        raise Stuck("the recovery did not last: " + "; ".join(world.trouble()))
 
 
 class Story:
-    """Draws faults, and sees to it that the end can be a good one."""
+    """Injects random faults from which the cluster can recover."""
 
     def __init__(self, world: World, rng: random.Random, faults: list[str]) -> None:
         self._world = world
@@ -81,8 +81,8 @@ class Story:
         self._faults = faults
         self._joined = 0
 
-    def happen(self) -> None:
-        """Let the next thing happen."""
+    def inject(self) -> None:
+        """Inject the next fault."""
         rng, world = self._rng, self._world
         kind = rng.choice(
             (
@@ -133,7 +133,7 @@ class Story:
                     world.leave(name)
 
     def weather(self) -> None:
-        """Make the network, the disks and SWIM bad, each by chance."""
+        """Degrade the network, the disks and SWIM at random."""
         rng, world = self._rng, self._world
         world.loss = rng.choice((0.0, 0.05, 0.2))
         world.duplicates = rng.choice((0.0, 0.1))
@@ -143,7 +143,7 @@ class Story:
         world.mistakes = rng.choice((0.0, 0.0, 0.05))
 
     def end(self) -> None:
-        """Heal all, and bring back those whose records may be needed."""
+        """Heal all faults, and restart the nodes whose records may be needed."""
         world = self._world
         self._faults.append(f"{world.now - 100:.3f} heal")
         world.heal()

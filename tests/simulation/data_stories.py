@@ -105,7 +105,7 @@ class Workload:
         assert 0 < updates["stored"] <= sum(counts.values()) <= updates["stored"] + updates["unknown"]
 
 
-async def _strike(work: Workload, fault: str, name: str, other: str) -> None:
+async def _inject_fault(work: Workload, fault: str, name: str, other: str) -> None:
     sim = work.sim
     if fault in ("kill", "power_off", "stop"):
         work.forget(name)
@@ -142,7 +142,7 @@ async def data(sim: Simulation) -> None:
     await recovery()
     store.weather = Weather(delay=0.04, refuses=0.03, unanswered=0.05)
     for fault in sim.rng.sample(FAULTS, 3):
-        await _strike(work, fault, *sim.rng.sample(NAMES, 2))
+        await _inject_fault(work, fault, *sim.rng.sample(NAMES, 2))
         await recovery()
     store.weather, work.is_producing = Weather(), False
     await asyncio.wait_for(asyncio.gather(*work.producers.values()), 60)

@@ -15,7 +15,7 @@ PLACES = 8
 
 
 class Desk(Actor, mailbox=PLACES):
-    """Serves one after the other."""
+    """Serves one caller at a time."""
 
     async def note(self, number: int, pause: float) -> None:
         begin(self)
@@ -28,7 +28,7 @@ class Desk(Actor, mailbox=PLACES):
         return effect
 
     async def hand_out(self, count: int) -> AsyncIterator[int]:
-        """Hand numbers out, as fast as they are taken; nobody else is served meanwhile."""
+        """Stream numbers at the reader's pace, holding the actor's turn."""
         begin(self)
         for number in range(count):
             yield number

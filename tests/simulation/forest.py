@@ -17,21 +17,21 @@ from ringcast.runtime.supervision.spawn_state import require_spawn_state
 
 
 class Leaf(Actor):
-    """Has nothing below it."""
+    """An actor without children."""
 
     async def fail(self) -> None:
-        raise RuntimeError("this actor fails, as the story has it")
+        raise RuntimeError("injected actor failure")
 
 
 class Bough(Supervisor):
-    """Two leaves."""
+    """A supervisor of two leaves."""
 
     def children(self) -> Sequence[ChildSpec]:
         return [ChildSpec(props(Leaf), name=f"leaf-{number}") for number in range(2)]
 
 
 class Tree(Supervisor):
-    """A bough between two leaves."""
+    """A supervisor of a leaf, a `Bough` and another leaf."""
 
     def children(self) -> Sequence[ChildSpec]:
         return [
@@ -42,11 +42,11 @@ class Tree(Supervisor):
 
 
 LEAF, BOUGH, TREE = (f"{__name__}:{cls.__name__}" for cls in (Leaf, Bough, Tree))
-"""Their names on the wire."""
+"""The classes' wire names."""
 
 
 def ids_of_tree(name: str) -> dict[RowId, None]:
-    """Return all actors of a tree that was planted under a name, as it declares them."""
+    """Return the ids of all declared actors of the named tree."""
     at = f"/{name}"
     below = [(LEAF, f"{at}/first"), (BOUGH, f"{at}/bough"), (LEAF, f"{at}/last")]
     return dict.fromkeys([(TREE, at), *below, *((LEAF, f"{at}/bough/leaf-{number}") for number in range(2))])
@@ -54,12 +54,12 @@ def ids_of_tree(name: str) -> dict[RowId, None]:
 
 @dataclass(slots=True)
 class Place:
-    """Where an actor is, or was last.
+    """An actor's current or last location.
 
     Attributes:
-        host: The run of the node, as its own view had it.
-        machine: Its machine.
-        is_up: Whether it has not been let go there since.
+        host: The node's run, according to its own view.
+        machine: The node's machine.
+        is_up: Whether the actor is still active there.
     """
 
     host: Identity
@@ -68,12 +68,12 @@ class Place:
 
 
 class Forest(Checker):
-    """What holds for spawned actors: none acts twice, supervisors come first, none is lost, and none comes back.
+    """Checks spawned actors: none runs twice, supervisors start first, none is lost, and no removed actor returns.
 
     Attributes:
         promised: Permanent actors whose spawn has returned.
-        removed: Those whose removal has returned.
-        started: How many starts were looked at.
+        removed: Actors whose removal has returned.
+        started: The number of starts checked.
     """
 
     def __init__(self, sim: Simulation) -> None:
@@ -87,14 +87,14 @@ class Forest(Checker):
         self._places: dict[RowId, dict[tuple[str, int], Place]] = {}
         self._kept: dict[RowId, Version] = {}
 
-    # ---- what happens ------------------------------------------------------------------------------------
+    # ---- events --------------------------------------------------------------------------------
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
-        """A node follows a view."""
+        """Record a node's new view."""
         self._views[machine, run] = view, node_id
 
     def activated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """An actor is made: nobody else may act for it, and its supervisor is there."""
+        """Check that a new activation is the actor's only one, and that its supervisor exists."""
         if cell.spawn_state is None:
             return
         self.started += 1
@@ -104,7 +104,7 @@ class Forest(Checker):
         places = self._places.setdefault((cell.kind.name, cell.key[1]), {})
         for (other, _), place in places.items():
             left = self._sim.lease_left(other) if other != machine else 0.0
-            has_lease = self._sim.lease_left(machine) > 0  # what is made without one has no effect
+            has_lease = self._sim.lease_left(machine) > 0  # an activation without a lease has no effect
             if place.is_up and has_lease and left > 0 and self._sim.lineage_of(other) == view.lineage:
                 self._object(now, f"{cell.name} is made on {machine}, and {other} has it and a lease for {left:.3f} s")
         places[machine, run] = Place(me.identity, machine)
@@ -112,7 +112,7 @@ class Forest(Checker):
         if above is None or not is_spawned(above._key) or require_spawn_state(cell).is_orphan:
             return
         if len(places) == 1:
-            return  # it is declared, and its supervisor may be lost before it has said that this one may start
+            return  # a declared child may start although its supervisor was just lost
         runs = {member.identity for member in view.members}
         parents = self._places.get((above._type_name, above._key[1]), {})
         is_being_made = self._machines((above._type_name, above._key[1]))  # it starts its children before it is up
@@ -123,7 +123,7 @@ class Forest(Checker):
         self.objections.append(f"{now:.6f}: {what}")
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
-        """It is let go."""
+        """Record a deactivation."""
         place = self._places.get((cell.kind.name, cell.key[1]) if cell.spawn_state else ("", ""), {}).get(
             (machine, run)
         )
@@ -131,21 +131,21 @@ class Forest(Checker):
             place.is_up = False
 
     def ended(self, now: float, machine: str, run: int) -> None:
-        """A process has ended, with all that it had."""
+        """Record the end of a process and of all its actors."""
         for places in self._places.values():
             if (machine, run) in places:
                 places[machine, run].is_up = False
 
-    # ---- what is there in the end --------------------------------------------------------------------------
+    # ---- final checks --------------------------------------------------------------------------------
 
     def forget(self) -> None:
-        """The lineage is another one, and its register is empty."""
+        """Reset the expectations for a new lineage, whose registry is empty."""
         self.promised.clear()
         self.removed.clear()
         self._kept.clear()
 
     def missing(self) -> str:
-        """Return what is not as it should be by now; empty if all is well."""
+        """Describe the unmet expectations; empty if there are none."""
         for row_id in self.promised:
             machines = self._machines(row_id)
             if len(machines) != 1:
@@ -165,7 +165,7 @@ class Forest(Checker):
         return found
 
     def look_at_rows(self) -> str:
-        """See that all keepers of each row have it, in one version that is none from before; else return who not."""
+        """Check that all replicas of each row have the same, current version. Describe those that differ."""
         nodes: dict[str, Any] = {node.id: node for node in self._sim.nodes.values()}
         for row_id in self.promised:
             holders = next(iter(nodes.values()))._parts.registry._leader.replicas.holders(partition_of_path(row_id[1]))

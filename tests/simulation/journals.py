@@ -18,7 +18,7 @@ from ringcast.runtime.simulation.checks.checkers import Checker, Registers
 from ringcast.runtime.simulation.checks.history import UNKNOWN, Operation
 from ringcast.runtime.simulation.checks.store import SimulatedStore
 
-from .company import LIMIT, Company
+from .harness import LIMIT, Harness
 from .ledger import Counter
 
 JOURNALS, REGISTERS = 4, 2
@@ -27,14 +27,14 @@ TRIES = 8
 
 @dataclass
 class Pages:
-    """What was applied to a journal, and by which activations."""
+    """The operations applied to a journal, and the activations that applied them."""
 
     applied: list[str] = field(default_factory=list[str])
     epochs: list[int] = field(default_factory=list[int])
 
 
 class Journal(DurableActor[Pages], name="story.Journal"):
-    """Applies operations; the number of each is its answer."""
+    """Applies operations, and replies with the position of each."""
 
     async def apply(self, operation: str) -> int:
         pages = self.state
@@ -49,7 +49,7 @@ class Journal(DurableActor[Pages], name="story.Journal"):
 
 @dataclass
 class Value:
-    """What a register holds."""
+    """A register's state."""
 
     value: int | None = None
     changes: int = 0
@@ -74,7 +74,7 @@ class Safe(DurableActor[Value], name="story.Safe"):
 
 
 class Acknowledged(Checker):
-    """Each operation that was acknowledged is in its journal, once, at the place that was answered."""
+    """Checks that each acknowledged operation is in its journal once, at the position in its reply."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -86,7 +86,7 @@ class Acknowledged(Checker):
         self.count += 1
 
     def compare(self, key: str, pages: Pages, known: int) -> None:
-        """Judge what a journal has answered; the first so many of its operations were acknowledged before."""
+        """Check a journal's contents against the operations that were acknowledged before the read."""
         place_of = {operation: place for place, operation in enumerate(pages.applied, 1)}
         if len(place_of) != len(pages.applied):
             self.objections.append(f"{key} has applied something twice: {pages.applied}")
@@ -98,10 +98,10 @@ class Acknowledged(Checker):
 
 
 class Safes(Registers):
-    """Registers whose rows outlive all activations.
+    """Checks durable registers across activations.
 
-    Where two lineages have lived, each may have an activation, and only what is saved goes through the row: an
-    answer that changes nothing may be that of the older one. Those are left out then.
+    With two lineages, each may have an activation, and only writes go through the store. A reply that changes nothing
+    may then be stale, and is not checked.
     """
 
     def __init__(self) -> None:
@@ -121,8 +121,8 @@ class Safes(Registers):
         super().check(now)
 
 
-class Treasury(Company):
-    """A company whose clients use durable actors, too, on a store that all nodes share."""
+class DurableHarness(Harness):
+    """A `Harness` whose clients also call durable actors, on a store that all nodes share."""
 
     def __init__(self, sim: Simulation, **options: Any) -> None:
         super().__init__(sim, hosts=[Counter.__module__, Journal.__module__], **options)
@@ -166,7 +166,7 @@ class Treasury(Company):
 
         async def use(node: Node) -> object:
             safe = node.ref(Safe, key)
-            if sum(arguments) % 2:  # some calls have no options, as most have: their turns begin at once
+            if sum(arguments) % 2:  # calls without options take the inline path
                 safe = using(safe, timeout=LIMIT)
             return await getattr(safe, method)(*arguments)
 
@@ -179,7 +179,7 @@ class Treasury(Company):
             self.registers.called(key, "the row", Operation(begun, sim.now, method, arguments, answer))
 
     async def compare(self) -> None:
-        """Read every journal, and compare it with what was acknowledged before: others go on meanwhile."""
+        """Compare every journal with the operations acknowledged before the read. Writers keep running."""
         name = next(iter(self.sim.nodes))
         for number in range(JOURNALS):
             key = f"journal-{number}"

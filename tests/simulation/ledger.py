@@ -16,14 +16,14 @@ __all__ = ["Counter", "Register", "Witness", "begin", "handled", "witnessed_by"]
 
 
 class Witness(Protocol):
-    """Who is told, at once and wherever it happens."""
+    """An observer that actors on any node call synchronously."""
 
     def began(self, name: str, key: object, epoch: int) -> None:
-        """A turn of an activation begins."""
+        """Record the start of a turn."""
         ...
 
     def handled(self, number: int) -> None:
-        """A told message is handled."""
+        """Record that a tell was handled."""
         ...
 
 
@@ -32,7 +32,7 @@ _witness: list[Witness] = []
 
 @contextmanager
 def witnessed_by(witness: Witness) -> Iterator[None]:
-    """Tell this one while a story is told."""
+    """Report to this observer for the duration of the block."""
     _witness.append(witness)
     try:
         yield
@@ -41,14 +41,14 @@ def witnessed_by(witness: Witness) -> Iterator[None]:
 
 
 def begin(actor: Actor) -> str:
-    """A turn begins; return the mark of its effects."""
+    """Report the start of a turn, and return the mark of its effects."""
     name, key, epoch = type(actor).__name__, actor.context.key, actor.context.epoch
     _witness[-1].began(name, key, epoch)
     return mark(name, key, epoch)
 
 
 def handled(number: int) -> None:
-    """A told message is handled."""
+    """Report that a tell was handled."""
     _witness[-1].handled(number)
 
 
@@ -72,14 +72,14 @@ class Counter(Actor):
         handled(number)
 
     async def block(self, seconds: float) -> str:
-        """Keep the loop of this node to itself, as code does that knows nothing of asyncio."""
+        """Block this node's event loop, as synchronous code does."""
         effect = begin(self)
         time.sleep(seconds)  # noqa: ASYNC251
         return effect
 
     async def fail(self) -> None:
         begin(self)
-        raise RuntimeError("this actor fails, as the story has it")
+        raise RuntimeError("injected actor failure")
 
 
 class Register(Actor):

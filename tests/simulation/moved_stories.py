@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import random
 
-from tests.simulation.core_stories import RECOVERY_SECONDS, Story, Stuck, Told, recover
+from tests.simulation.core_stories import RECOVERY_SECONDS, Outcome, Story, Stuck, recover
 from tests.simulation.world import World
 
 
@@ -21,17 +21,17 @@ class Moving(Story):
         super().__init__(world, rng, faults)
         self._fresh = itertools.count(1)
 
-    def happen(self) -> None:
-        """Let a disk be full until the next heal, or any other fault happen."""
+    def inject(self) -> None:
+        """Fill a disk until the next heal, or inject any other fault."""
         if self._rng.random() < 0.15:
             name = self._rng.choice(sorted(self._world.machines))
             self._faults.append(f"{self._world.now - 100:.3f} full {name}")
             self._world.machines[name].is_full = True
         else:
-            super().happen()
+            super().inject()
 
     def restart(self, name: str) -> None:
-        """Start a node again, with a new address as often as not."""
+        """Restart a node, half of the time with a new address."""
         self._world.kill(name)
         self._world.machines[name].is_full = False  # or it would refuse to start
         if self._rng.random() < 0.5:
@@ -41,16 +41,14 @@ class Moving(Story):
     def move(self, names: list[str]) -> None:
         """Give these machines, on which nothing runs, other addresses."""
         rng, world = self._rng, self._world
-        share = rng.choice(
-            (0.5, 0.9, 1.0)
-        )  # of addresses that nobody had before; the others deal the old ones out anew
+        share = rng.choice((0.5, 0.9, 1.0))  # these get unused addresses; the others swap the old ones
         hosts = [world.machines[name].host for name in names]
         rng.shuffle(hosts)
         moved = [f"new-{next(self._fresh)}" if rng.random() < share else host for host in hosts]
         world.readdress(dict(zip(names, moved, strict=True)))
 
     def stop(self, names: list[str]) -> None:
-        """End these, each as chance has it."""
+        """Stop these nodes, each in a random way."""
         for name in names:
             self._rng.choice((self._world.kill, self._world.silence))(name)
             self._world.reboot(name)
@@ -62,8 +60,8 @@ def lineage_of(world: World) -> str | None:
     return process.core.lineage if process is not None else None
 
 
-def tell(seed: int) -> Told:
-    """Tell of a cluster that moves; what is broken on the way is raised."""
+def run_story(seed: int) -> Outcome:
+    """Run one seed's scenario, and raise if an invariant is violated."""
     rng = random.Random(seed)
     size = rng.choice((1, 2, 2, 3, 3, 3, 4, 5, 5, 6, 7))
     world = World(rng.getrandbits(64))
@@ -76,11 +74,11 @@ def tell(seed: int) -> Told:
     for name in names:
         world.start(name)
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
-        raise Stuck("it did not begin: " + "; ".join(world.trouble()))
+        raise Stuck("the cluster did not form: " + "; ".join(world.trouble()))
     born = lineage_of(world)
     for _ in range(rng.choice((1, 1, 2))):
         is_rolling = rng.random() < 0.3
-        # Who is killed right after its first view may not have written that down.
+        # A node that is killed right after its first view may not have saved that view.
         are_on_disk = all(machine.disk is not None and machine.disk.view is not None for machine in world.up())
         faults.append(f"{world.now - 100:.3f} {'one after the other' if is_rolling else 'all at once'}")
         if not is_rolling:
@@ -98,13 +96,13 @@ def tell(seed: int) -> Told:
             world.run(rng.choice((0.0, rng.uniform(0, 1.0), rng.uniform(0, 4.0))))
         is_calm = rng.random() < 0.4
         for _ in range(0 if is_calm else rng.randrange(1, 6)):
-            story.happen()
+            story.inject()
             world.run(rng.choice((rng.uniform(0, 0.2), rng.uniform(0, 1.5), rng.uniform(0, 5.0))))
         story.end()
         recover(world, faults)
         before, born = born, lineage_of(world)
         if is_calm and has_records and are_on_disk:
-            assert born == before, "another lineage was born though all had their records"
+            assert born == before, "a new lineage was founded although all nodes had their records"
             assert not world.dissolved, "an operator was needed though all had their records"
         names = sorted(machine.name for machine in world.up())
-    return Told(world, faults)
+    return Outcome(world, faults)

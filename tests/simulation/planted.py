@@ -182,7 +182,7 @@ PLANTED: dict[str, Callable[[Patch], None]] = {
 
 @contextmanager
 def planted(name: str) -> Iterator[None]:
-    """Make the mistake while this lasts."""
+    """Plant the bug for the duration of the block."""
     with pytest.MonkeyPatch.context() as patch:
         PLANTED[name](patch)
         yield

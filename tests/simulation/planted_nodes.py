@@ -33,7 +33,7 @@ Patch = pytest.MonkeyPatch
 
 
 def no_lease_check(patch: Patch) -> None:
-    """Turns begin without a lease; what they say is still held back."""
+    """Turns begin without a lease, although their effects are still held back."""
     set_: Any = Gate._set
     shut: Any = Gate.shut
 
@@ -50,7 +50,7 @@ def no_lease_check(patch: Patch) -> None:
 
 
 def gate_before_batching(patch: Patch) -> None:
-    """The gate is looked at when a turn ends, and not again when what it has said is written."""
+    """The gate is checked when a turn ends, but not when its effects are written."""
     reply: Any = Link.reply
 
     def reply_if_open(self: Link, number: int, value: Any) -> None:
@@ -70,7 +70,7 @@ def gate_before_batching(patch: Patch) -> None:
 
 
 def no_drain_barrier(patch: Patch) -> None:
-    """Partitions open without a word of those who had them."""
+    """Partitions open without waiting for their former owners."""
 
     def waiting(self: Handoff) -> int:
         return 0
@@ -79,7 +79,7 @@ def no_drain_barrier(patch: Patch) -> None:
 
 
 def unlocked_partition(patch: Patch) -> None:
-    """The loop looks whether a partition is open, and counts its activation in then."""
+    """Checking that a partition is open and counting the activation are not atomic."""
 
     def look_and_count(self: Ownership, cell: Cell) -> bool:
         kind = cell.kind
@@ -97,7 +97,7 @@ def unlocked_partition(patch: Patch) -> None:
 
 
 def stale_forward(patch: Patch) -> None:
-    """A message is sent on by a view that is older than its sender's."""
+    """A message is forwarded under a view that is older than its sender's."""
     place: Any = Incoming._place
 
     def place_at_once(
@@ -119,7 +119,7 @@ def forgotten_fsync(patch: Patch) -> None:
 
 
 def incarnation_reset(patch: Patch) -> None:
-    """A node that starts again goes on under the incarnation that it had."""
+    """A restarted node keeps its old incarnation."""
 
     def begin(self: Archive, now_ms: int) -> Record:
         record: Record = replace(started(self, now_ms), incarnation=1_800_000_000_000)
@@ -151,7 +151,7 @@ def listener_closed_before_the_turns_ended(patch: Patch) -> None:
 
 
 def no_fence_acknowledgement(patch: Patch) -> None:
-    """The next run's lease opens the gate, whether or not the loop has ended what the last one had begun."""
+    """A new run's lease opens the gate before the loop has ended the previous run's turns."""
 
     def shut(self: Gate) -> None:
         with self._lock:
@@ -165,7 +165,7 @@ def no_fence_acknowledgement(patch: Patch) -> None:
 
 
 def copies_not_compared(patch: Patch) -> None:
-    """A keeper takes its copy of the register for its leader's, and does not look whether it is."""
+    """A registry replica assumes that its copy equals the leader's."""
 
     def compare(self: Replicas, message: Digests, sender: str) -> list[ReplicaEffect]:
         for partition in message.digests:
@@ -191,7 +191,7 @@ PLANTED: dict[str, Callable[[Patch], None]] = {
 
 @contextmanager
 def planted(name: str) -> Iterator[None]:
-    """Make the mistake while this lasts."""
+    """Plant the bug for the duration of the block."""
     with pytest.MonkeyPatch.context() as patch:
         PLANTED[name](patch)
         yield

@@ -52,7 +52,7 @@ def acknowledged_before_commit(patch: Patch) -> None:
 
 
 def refused_is_done(patch: Patch) -> None:
-    """A store that is away is taken for one that has nothing to say."""
+    """An unavailable store's error is ignored."""
     commit: Any = vars(durability)["commit"]
 
     async def try_it(store: Store, write: Write, patience: float, first: Awaitable[Written] | None = None) -> None:
@@ -76,7 +76,7 @@ def forgotten_keys(patch: Patch) -> None:
 
 
 def repeated_as_another(patch: Patch) -> None:
-    """A write that is said again has another name, and so takes effect over the one that was its own."""
+    """A retried write gets a new id, and so is applied on top of its first attempt."""
     write: Any = MemoryStore.write
 
     async def forget(self: MemoryStore, it: Write) -> Written:
@@ -99,4 +99,4 @@ PLANTED: dict[str, Callable[[Patch], None]] = {
         repeated_as_another,
     )
 }
-"""By name."""
+"""The bugs by name."""

@@ -175,9 +175,9 @@ class LimiterWorld(World[LimiterRules, LimiterState]):
             self.entries.append(self.now)
 
 
-def tell_locks(seed: int) -> None:
+def run_locks(seed: int) -> None:
     LockWorld(seed).run()
 
 
-def tell_limiters(seed: int) -> None:
+def run_limiters(seed: int) -> None:
     LimiterWorld(seed).run()

@@ -24,18 +24,18 @@ from . import core_stories, moved_stories, roll_call_stories, task_stories, twin
 from .stories import STORIES, story_of
 
 CORE_STORIES = {
-    "cores": core_stories.tell,
-    "moved": moved_stories.tell,
-    "tasks": task_stories.tell,
-    "twins": twin_stories.tell,
-    "locks": roll_call_stories.tell_locks,
-    "limiters": roll_call_stories.tell_limiters,
+    "cores": core_stories.run_story,
+    "moved": moved_stories.run_story,
+    "tasks": task_stories.run_story,
+    "twins": twin_stories.run_story,
+    "locks": roll_call_stories.run_locks,
+    "limiters": roll_call_stories.run_limiters,
 }
 """The stories that set up their own world, by name."""
 
 
-def tell(story: str, seed: int) -> Simulation:
-    """Tell a story of real nodes; return the simulation once it is over."""
+def run_story(story: str, seed: int) -> Simulation:
+    """Run a scenario with real nodes, and return the finished simulation."""
     sim = Simulation(seed)
     try:
         sim.run(STORIES[story])
@@ -45,8 +45,8 @@ def tell(story: str, seed: int) -> Simulation:
     return sim
 
 
-def _told(log: Path | None, what: str) -> set[int]:
-    """Return the seeds of which the log says that they were told."""
+def _passed_seeds(log: Path | None, what: str) -> set[int]:
+    """Return the seeds that have passed according to the log."""
     if log is None or not log.exists():
         return set()
     lines = (line.split() for line in log.read_text().splitlines())
@@ -54,7 +54,7 @@ def _told(log: Path | None, what: str) -> set[int]:
 
 
 def _share(arguments: list[str], first: int, count: int, jobs: int) -> int:
-    """Have several processes tell every so-many-th seed; return how many failed."""
+    """Divide the seeds among several processes; return how many failed."""
     command = [sys.executable, "-m", "tests.simulation.run", *arguments, "--jobs", "1", "--step", str(jobs)]
     parts = [
         subprocess.Popen([*command, "--first", str(first + job), "--count", str(max(count - job, 0))])
@@ -64,7 +64,7 @@ def _share(arguments: list[str], first: int, count: int, jobs: int) -> int:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Tell the stories that the arguments name; return how many failed, 100 at most."""
+    """Run the selected seeds; return how many failed, 100 at most."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=100, help="how many seeds")
@@ -82,7 +82,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.jobs > 1:
         return _share(sys.argv[1:] if arguments is None else arguments, options.first, options.count, options.jobs)
     what = "cores" if options.cores else options.story
-    known = _told(options.log, what)
+    known = _passed_seeds(options.log, what)
     failed: list[int] = []
     virtual, begun = 0.0, time.process_time()
     for seed in range(options.first, options.first + options.count, options.step):
@@ -92,7 +92,7 @@ def main(arguments: list[str] | None = None) -> int:
             if what in CORE_STORIES:
                 CORE_STORIES[what](seed)
             else:
-                virtual += tell(story_of(seed) if what == "usual" else what, seed).now
+                virtual += run_story(story_of(seed) if what == "usual" else what, seed).now
             outcome = "well"
         except Exception as error:
             failed.append(seed)

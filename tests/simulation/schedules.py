@@ -44,11 +44,11 @@ def recover(world: World) -> None:
 
 
 def until(world: World, condition: Callable[[], bool], seconds: float = 10.0) -> None:
-    assert world.run(seconds, condition) < seconds, "the schedule did not come to pass"
+    assert world.run(seconds, condition) < seconds, "the scheduled condition was not reached"
 
 
 def numbers(world: World, *names: str) -> list[int]:
-    """Return the numbers of the views that these have installed."""
+    """Return the numbers of the views that these machines have installed."""
     processes = [world.machines[name].process for name in names]
     return [process.view.number if process is not None and process.view is not None else 0 for process in processes]
 
@@ -63,7 +63,7 @@ def sealed(world: World, name: str) -> bool:
 
 
 def excluded_while_leased() -> None:
-    """One voter has lost sight of a member that another one renews; the member hears of no view."""
+    """One voter cannot reach a member whose lease another voter renews. The member receives no new view."""
     world = settled(3, 1)
     block(world, ("0", "2"))
     world.drop = lambda source, target, message: target == "2" and isinstance(message, Decided)
@@ -86,7 +86,7 @@ def leased_under_the_view_before() -> None:
 
 
 def application_of_an_older_run() -> None:
-    """An application that was long under way comes after a newer run was let in."""
+    """A delayed join request arrives after a newer run of the node has joined."""
     world = settled(2, 1, has_disk=True)
     late: list[tuple[Apply, Claim]] = []
 
@@ -149,7 +149,7 @@ def proof_that_came_late() -> None:
 
 
 def accepted_and_forgotten() -> None:
-    """All voters have accepted a view that nobody wishes for any more, and the proposer was not told."""
+    """All voters have accepted a view that is no longer wanted, and their replies to the proposer are lost."""
     world = settled(2, 1)
     world.drop = lambda source, target, message: (source, target) == ("1", "0") and isinstance(message, Accepted)
     world.add("j")
@@ -161,7 +161,7 @@ def accepted_and_forgotten() -> None:
 
 
 def recover_all(world: World, *names: str) -> None:
-    """Start these again, and recover."""
+    """Restart these machines, and wait for recovery."""
     for name in names:
         world.start(name)
     recover(world)
@@ -175,4 +175,4 @@ SCHEDULES: dict[str, Callable[[], None]] = {
     "proof after the votes": proof_that_came_late,
     "orphan not finished": accepted_and_forgotten,
 }
-"""By the name of the mistake that the schedule is for."""
+"""The schedules, by the name of the bug that each finds."""

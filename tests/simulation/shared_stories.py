@@ -15,7 +15,7 @@ LIMIT, PERIOD = 4, 1.0
 
 
 class Workload:
-    """What each node does, and the checks of it."""
+    """Each node's work, and the checks of its results."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim

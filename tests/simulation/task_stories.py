@@ -85,7 +85,7 @@ async def check_idle(node: Node) -> None:
     assert not any(left), left
 
 
-def tell(seed: int) -> None:
+def run_story(seed: int) -> None:
     """Run the story of one seed."""
     rng = random.Random(seed)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.checkers import Violation
-from tests.simulation.core_stories import Stuck, tell
+from tests.simulation.core_stories import Stuck, run_story
 from tests.simulation.planted import PLANTED, planted
 from tests.simulation.schedules import SCHEDULES
 
@@ -37,18 +37,20 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
 def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
     try:
-        tell(seed)
+        run_story(seed)
     except AssertionError as error:
         error.add_note(f"replay it with: make simulate SEED={seed} SEEDS=1")
         raise
 
 
 def test_the_same_seed_tells_the_same_story_in_another_process() -> None:
-    code = "from tests.simulation.core_stories import tell\nfor seed in range(3): print(tell(seed).world.trace)"
+    code = (
+        "from tests.simulation.core_stories import run_story\nfor seed in range(3): print(run_story(seed).world.trace)"
+    )
     environment = {**os.environ, "PYTHONHASHSEED": "7"}
     command = [sys.executable, "-c", code]
     other = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True)
-    assert other.stdout.split() == [tell(seed).world.trace for seed in range(3)]
+    assert other.stdout.split() == [run_story(seed).world.trace for seed in range(3)]
 
 
 REGRESSIONS = (22, 53, 570, 700, 791, 794, 912, 2568, 2678, 3664, 3887, 4143, 5405, 8048, 8216)
@@ -57,7 +59,7 @@ REGRESSIONS = (22, 53, 570, 700, 791, 794, 912, 2568, 2678, 3664, 3887, 4143, 54
 
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_story_that_failed_once_ends_well(seed: int) -> None:
-    tell(seed)
+    run_story(seed)
 
 
 def test_every_planted_mistake_is_looked_for() -> None:
@@ -67,7 +69,7 @@ def test_every_planted_mistake_is_looked_for() -> None:
 @pytest.mark.parametrize("name", FOUND_BY)
 def test_a_planted_mistake_is_found_by_chance(name: str) -> None:
     with planted(name), pytest.raises((Violation, Stuck)):
-        tell(FOUND_BY[name])
+        run_story(FOUND_BY[name])
 
 
 @pytest.mark.parametrize("name", SCHEDULES)

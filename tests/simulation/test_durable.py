@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringcast.runtime.simulation import Simulation
-from tests.simulation.journals import Treasury
+from tests.simulation.journals import DurableHarness
 from tests.simulation.planted_stores import PLANTED
 from tests.simulation.stories import durable
 
@@ -23,19 +23,19 @@ FOUND_BY = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_stories_of_durable_actors(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    told: list[Treasury] = []
-    finish = Treasury.finish
+    told: list[DurableHarness] = []
+    finish = DurableHarness.finish
 
-    async def and_look(self: Treasury) -> None:
+    async def and_look(self: DurableHarness) -> None:
         await finish(self)
         told.append(self)
 
-    monkeypatch.setattr(Treasury, "finish", and_look)
+    monkeypatch.setattr(DurableHarness, "finish", and_look)
     Simulation(seed).run(durable)
-    [company] = told
-    assert company.acknowledged.count > 0
-    assert company.store.rows.claims > 0
-    assert company.store.rows.writes >= company.acknowledged.count
+    [harness] = told
+    assert harness.acknowledged.count > 0
+    assert harness.store.rows.claims > 0
+    assert harness.store.rows.writes >= harness.acknowledged.count
 
 
 @pytest.mark.slow

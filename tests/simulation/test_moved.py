@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.moved_stories import tell
+from tests.simulation.moved_stories import run_story
 from tests.simulation.schedules import recover, settled
 
 
@@ -12,7 +12,7 @@ from tests.simulation.schedules import recover, settled
 @pytest.mark.parametrize("seed", range(24))
 def test_whoever_comes_back_with_another_address_is_found(seed: int) -> None:
     try:
-        tell(seed)
+        run_story(seed)
     except AssertionError as error:
         error.add_note(f"replay it with: make simulate SEED={seed} SEEDS=1 STORY=moved")
         raise

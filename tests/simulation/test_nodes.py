@@ -19,10 +19,10 @@ from ringcast.discovery.profile import LOCAL
 from ringcast.runtime.simulation import Simulation
 from ringcast.runtime.simulation.checks.checkers import OneViewPerNumber
 
-from .company import Company
+from .harness import Harness
 from .node_schedules import SCHEDULES
 from .planted_nodes import PLANTED, planted
-from .run import tell
+from .run import run_story
 from .stories import STORIES, story_of
 
 FIRST = int(os.environ.get("SEED", "0"))
@@ -78,20 +78,20 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
 def test_nodes(seed: int) -> None:
-    tell(story_of(seed) if STORY == "usual" else STORY, seed)
+    run_story(story_of(seed) if STORY == "usual" else STORY, seed)
 
 
 @pytest.mark.parametrize(
     "story", [name if name == "brief" else pytest.param(name, marks=pytest.mark.slow) for name in STORIES]
 )
 def test_each_story(story: str) -> None:
-    tell(story, 1)
+    run_story(story, 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("story", "seed"), FOUND)
 def test_what_was_found_once(story: str, seed: int) -> None:
-    tell(story, seed)
+    run_story(story, seed)
 
 
 def is_found(told: Callable[[int], object]) -> bool:
@@ -112,7 +112,7 @@ def test_every_planted_mistake_is_looked_for() -> None:
 @pytest.mark.parametrize("name", BY_STORIES)
 def test_a_planted_mistake_is_found_by_a_story(name: str) -> None:
     with planted(name):
-        assert is_found(lambda seed: tell(BY_STORIES[name], seed))
+        assert is_found(lambda seed: run_story(BY_STORIES[name], seed))
 
 
 @pytest.mark.slow
@@ -131,7 +131,9 @@ def test_a_schedule_ends_well_without_the_mistake(name: str) -> None:
 @pytest.mark.slow
 def test_equal_seeds_are_equal_in_every_process() -> None:
     """In processes that have imported the same: messages are numbered as their classes are defined."""
-    program = "from tests.simulation.run import tell; print(*(tell('brief', seed).digest() for seed in range(3)))"
+    program = (
+        "from tests.simulation.run import run_story; print(*(run_story('brief', seed).digest() for seed in range(3)))"
+    )
     told: list[list[str]] = []
     for hash_seed in ("1", "2", "3"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
@@ -146,18 +148,18 @@ def test_equal_seeds_are_equal_in_every_process() -> None:
 
 def test_a_cluster_with_tls_and_the_local_profile() -> None:
     async def story(sim: Simulation) -> None:
-        with Company(sim) as company:
+        with Harness(sim) as harness:
             for name in ("a", "b", "c"):
-                company.come(name)
-            await asyncio.gather(*company.coming)
-            await company.settled()
+                harness.start_soon(name)
+            await asyncio.gather(*harness.coming)
+            await harness.settled()
             assert len({member.key for member in sim.node("a").members}) == 3
             sim.kill("b")
-            await company.settled()
-            company.go("c")
-            await asyncio.gather(*company.going)
-            await company.settled()
-            await company.finish()
+            await harness.settled()
+            harness.leave_soon("c")
+            await asyncio.gather(*harness.going)
+            await harness.settled()
+            await harness.finish()
 
     Simulation(1, tls=True, profile=LOCAL).run(story)
 

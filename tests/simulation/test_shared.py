@@ -12,14 +12,14 @@ from ringcast.runtime.shared.locks.limiter_rules import LimiterState
 from ringcast.runtime.shared.locks.locks import Hold
 from ringcast.runtime.simulation import Simulation
 
-from .roll_call_stories import tell_limiters, tell_locks
+from .roll_call_stories import run_limiters, run_locks
 from .shared_stories import shared
 
 
-def tell_all(tell: Callable[[int], object], count: int) -> None:
+def run_seeds(run_story: Callable[[int], object], count: int) -> None:
     for seed in range(count):
         try:
-            tell(seed)
+            run_story(seed)
         except AssertionError as error:
             error.add_note(f"seed {seed}")
             raise
@@ -30,9 +30,9 @@ def on_nodes(seed: int) -> None:
 
 
 @pytest.mark.parametrize("count", [20, pytest.param(300, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("tell", [tell_locks, tell_limiters])
-def test_the_cores(tell: Callable[[int], None], count: int) -> None:
-    tell_all(tell, count)
+@pytest.mark.parametrize("run_story", [run_locks, run_limiters])
+def test_the_cores(run_story: Callable[[int], None], count: int) -> None:
+    run_seeds(run_story, count)
 
 
 def test_fences_keep_growing_when_the_count_of_a_claim_runs_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,28 +51,28 @@ def test_fences_keep_growing_when_the_count_of_a_claim_runs_out(monkeypatch: pyt
 
 @pytest.mark.slow
 def test_real_nodes() -> None:
-    tell_all(on_nodes, 4)
+    run_seeds(on_nodes, 4)
 
 
 @pytest.mark.parametrize(
-    ("tell", "cls", "method", "result", "found"),
+    ("run_story", "cls", "method", "result", "found"),
     [
-        (tell_locks, lock_rules.LockState, "_report", (0, ()), "overlap"),
+        (run_locks, lock_rules.LockState, "_report", (0, ()), "overlap"),
         pytest.param(
-            tell_limiters, LimiterState, "_report", (dict[str, int](), ()), "over limit", marks=pytest.mark.slow
+            run_limiters, LimiterState, "_report", (dict[str, int](), ()), "over limit", marks=pytest.mark.slow
         ),
         pytest.param(on_nodes, Hold, "lose", None, "overlap", marks=pytest.mark.slow),
     ],
 )
 def test_a_planted_bug_is_found(
-    tell: Callable[[int], None], cls: type, method: str, result: Any, found: str, monkeypatch: pytest.MonkeyPatch
+    run_story: Callable[[int], None], cls: type, method: str, result: Any, found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def planted(*args: object) -> Any:
         return result
 
     def failure(seed: int) -> str:
         try:
-            tell(seed)
+            run_story(seed)
         except AssertionError as error:
             return str(error)
         return ""

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.simulation.task_stories import tell
+from tests.simulation.task_stories import run_story
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_tasks_survive_faults(seed: int) -> None:
-    tell(seed)
+    run_story(seed)

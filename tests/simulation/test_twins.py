@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.properties.test_swim_cluster import address_of, cluster
-from tests.simulation.twin_stories import Twins, tell
+from tests.simulation.twin_stories import Twins, run_story
 
 
 @pytest.mark.parametrize("seed", [*range(16), 23, 30, 39, 95, 163, 254])
 def test_of_two_with_one_id_one_ends_and_the_others_are_one_cluster(seed: int) -> None:
     try:
-        tell(seed)
+        run_story(seed)
     except AssertionError as error:
         error.add_note(f"replay it with: make simulate SEED={seed} SEEDS=1 STORY=twins")
         raise

@@ -11,42 +11,42 @@ from ringcast import ChildSpec, NodeConfig, RingcastError, props, tell, using
 from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import ProcessGone, Simulation
 
-from .company import LIMIT, Company
 from .forest import LEAF, Forest, Leaf, Tree, ids_of_tree
+from .harness import LIMIT, Harness
 from .ledger import Counter
 
 BACK = 20.0
-"""Seconds after the nodes serve in which all spawned actors are there again."""
+"""Seconds after recovery within which all spawned actors must run again."""
 
 
-class Wood:
-    """Trees, and what people do to them, from whatever node.
+class TreeWorkload:
+    """Operations on supervision trees, from random nodes.
 
     Attributes:
-        sim: What it is told in.
-        company: Who takes part.
-        forest: What must hold.
-        told: What has happened, for people.
+        sim: The simulation.
+        harness: The nodes and their clients.
+        forest: The checker.
+        history: A readable log of the operations.
     """
 
-    def __init__(self, sim: Simulation, company: Company) -> None:
+    def __init__(self, sim: Simulation, harness: Harness) -> None:
         """Begin without a tree."""
         self.sim = sim
-        self.company = company
+        self.harness = harness
         self.forest = Forest(sim)
-        self.told: list[str] = []
+        self.history: list[str] = []
         self._number = 0
         self._besides: list[asyncio.Task[None]] = []
         self._lineage = ""
         sim.observers.append(self.forest)
 
-    def beside(self, work: Any) -> None:
-        """Have something go on beside what else happens."""
+    def in_background(self, work: Any) -> None:
+        """Run a coroutine in the background."""
         self._besides.append(asyncio.create_task(work))
 
     async def _do(self, work: Callable[[Node], Awaitable[Any]]) -> bool:
-        """Do something at some node; return whether that has succeeded."""
-        names = self.company.staying
+        """Run an operation on some node, and return whether it succeeded."""
+        names = self.harness.staying
         if not names:
             return False
         with contextlib.suppress(RingcastError, ProcessGone):
@@ -56,7 +56,7 @@ class Wood:
         return False
 
     async def plant(self) -> None:
-        """Start a tree, or an actor without one; it is promised once that has returned."""
+        """Start a tree or a single actor, which must survive once the call has returned."""
         self._number += 1
         name = f"t{self._number}"
         if self.sim.rng.random() < 0.6:
@@ -65,7 +65,7 @@ class Wood:
         elif await self._do(lambda node: node.spawn(props(Leaf), name=name)):
             self.forest.promised[LEAF, f"/{name}"] = None
 
-    async def graft(self) -> None:
+    async def add_child(self) -> None:
         """Add a child to a tree at run time."""
         trees = [row_id for row_id in self.forest.promised if row_id[0].endswith(":Tree")]
         if not trees:
@@ -82,7 +82,7 @@ class Wood:
             self.forest.promised[LEAF, f"{path}/{name}"] = None
 
     async def cut(self) -> None:
-        """Remove a child, declared or added; what becomes of it is open until that has returned."""
+        """Remove a declared or added child. Until the call returns, the child may or may not exist."""
         leaves = [row_id for row_id in self.forest.promised if row_id[0] == LEAF and row_id[1].count("/") == 2]
         if not leaves:
             return
@@ -116,9 +116,9 @@ class Wood:
 
     async def settled(self) -> None:
         """Wait until the nodes serve, and everything promised runs once, with all copies of its row."""
-        await asyncio.gather(*self._besides, *self.company.going)
+        await asyncio.gather(*self._besides, *self.harness.going)
         self._besides.clear()
-        await self.company.settled()
+        await self.harness.settled()
         lineage = next(iter(self.sim.nodes.values())).view.lineage
         if lineage != self._lineage:
             self._lineage = lineage
@@ -128,42 +128,46 @@ class Wood:
             assert self.sim.now - begun < BACK, f"not within {BACK} s: {trouble}"
             await asyncio.sleep(0.1)
         await asyncio.sleep(2.0)
-        assert not self.forest.missing(), f"it did not last: {self.forest.missing()}"
+        assert not self.forest.missing(), f"the recovery did not last: {self.forest.missing()}"
 
 
 async def trees(sim: Simulation) -> None:
     """Any two of four to six nodes are lost at a time, some are cut off, join or leave: no permanent actor is lost."""
     rng = sim.rng
     hosts = [Counter.__module__, Leaf.__module__]
-    with Company(sim, hosts=hosts, config=NodeConfig(drain_timeout=5.0)) as company:
-        wood = Wood(sim, company)
+    with Harness(sim, hosts=hosts, config=NodeConfig(drain_timeout=5.0)) as harness:
+        workload = TreeWorkload(sim, harness)
         names = [f"n{number}" for number in range(rng.randint(4, 6))]
         for name in names:
-            company.come(name)
-        await asyncio.gather(*company.coming)
-        await wood.settled()
+            harness.start_soon(name)
+        await asyncio.gather(*harness.coming)
+        await workload.settled()
         try:
             for _ in range(rng.randint(2, 3)):
                 for _ in range(rng.randint(2, 5)):
-                    await rng.choice((wood.plant, wood.plant, wood.graft, wood.cut, wood.fail))()
-                for _ in range(rng.randint(0, 3)):  # under way while it happens
-                    wood.beside(rng.choice((wood.plant, wood.graft, wood.cut, wood.fail, wood.fail))())
+                    await rng.choice(
+                        (workload.plant, workload.plant, workload.add_child, workload.cut, workload.fail)
+                    )()
+                for _ in range(rng.randint(0, 3)):  # concurrent with the fault
+                    workload.in_background(
+                        rng.choice((workload.plant, workload.add_child, workload.cut, workload.fail, workload.fail))()
+                    )
                     await asyncio.sleep(rng.choice((0.0, rng.uniform(0, 0.01))))
-                await _strike(wood, names)
-                await wood.settled()
+                await _inject_fault(workload, names)
+                await workload.settled()
         except AssertionError as error:
-            error.add_note("; ".join(wood.told))
+            error.add_note("; ".join(workload.history))
             raise
-        await company.finish()
+        await harness.finish()
 
 
-async def _strike(wood: Wood, names: list[str]) -> None:
-    """Let something happen to some nodes, and see that there are four at least again."""
-    sim, company, rng = wood.sim, wood.company, wood.sim.rng
-    staying = company.staying
+async def _inject_fault(workload: TreeWorkload, names: list[str]) -> None:
+    """Inject a fault into some nodes, then restore at least four nodes."""
+    sim, harness, rng = workload.sim, workload.harness, workload.sim.rng
+    staying = harness.staying
     what = rng.choice(("kill", "kill two", "kill two", "partition", "leave", "join"))
     chosen = rng.sample(staying, 2 if what == "kill two" else 1)
-    wood.told.append(f"{sim.now:.3f} {what} {chosen}")
+    workload.history.append(f"{sim.now:.3f} {what} {chosen}")
     if what.startswith("kill"):
         for name in chosen:
             sim.kill(name)
@@ -172,13 +176,13 @@ async def _strike(wood: Wood, names: list[str]) -> None:
         await asyncio.sleep(rng.uniform(1, 15))
         sim.heal()
     elif what == "leave":
-        company.go(chosen[0])
+        harness.leave_soon(chosen[0])
     else:
         names.append(f"n{len(names)}")
-        company.come(names[-1])
+        harness.start_soon(names[-1])
     await asyncio.sleep(rng.choice((0.0, rng.uniform(0, 3))))
-    await wood.settled()
+    await workload.settled()
     for name in names:
         if name not in sim.nodes and len(sim.nodes) < 4:
-            company.come(name)
-            await asyncio.gather(*company.coming)
+            harness.start_soon(name)
+            await asyncio.gather(*harness.coming)

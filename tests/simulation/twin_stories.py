@@ -17,13 +17,15 @@ from ringcast.discovery.profile import LOCAL
 from tests.properties.test_swim_cluster import STARTED_MS, Disk, Host, Network
 
 LIMIT = 2 * LOCAL.redial
-"""Seconds after the last fault in which one of two must have ended, and the others be one cluster: where all nodes were
-copied, those who are left may have to find each other by dialling anew."""
+"""Seconds after the last fault within which one duplicate must stop, and the other nodes must be one cluster.
+
+If all nodes were copied, the survivors may have to redial to find each other.
+"""
 
 
 @dataclass
-class Told:
-    """How a story went."""
+class Outcome:
+    """The outcome of a scenario."""
 
     world: Twins
     faults: list[str] = field(default_factory=list[str])
@@ -39,11 +41,11 @@ class Twins(Network):
         self.dissolved = 0
 
     def perform(self, host: Host, effects: Iterable[Effect]) -> None:
-        """Carry them out; who has to give way ends as its process does, without another word."""
+        """Perform effects. A duplicate that must stop exits without sending anything."""
         for effect in effects:
             if isinstance(effect, Excluded):
                 if effect.member != host.run[0] and host.views:
-                    continue  # a node that has started does not end by another's word
+                    continue  # a peer's refusal does not stop a node that has started
                 self.ended[host.name] = effect.why
                 self.kill(host.name)
                 return
@@ -75,14 +77,14 @@ class Twins(Network):
         return sorted({node_id for node_id in ids if ids.count(node_id) > 1})
 
 
-def tell(seed: int) -> Told:
-    """Tell of a copy, or of one who was taken for one; what is broken on the way is raised."""
+def run_story(seed: int) -> Outcome:
+    """Run one seed's scenario of a real or apparent duplicate, and raise if an invariant is violated."""
     rng = random.Random(seed)
     network = Twins(rng.getrandbits(32))
     kind = rng.choice(("later", "later", "first", "alone", "all", "woken"))
     size = 1 if kind == "alone" else rng.choice((1, 2, 3)) if kind == "all" else rng.choice((2, 3, 3, 4, 5))
     has_key = rng.random() < 0.3
-    told = Told(network, [f"{kind}, {size} nodes, {'the same key' if has_key else 'keys of their own'}"])
+    outcome = Outcome(network, [f"{kind}, {size} nodes, {'the same key' if has_key else 'keys of their own'}"])
     names = [str(i) for i in range(size)]
     for name in names:
         network.start(name, names, has_disk=True)
@@ -127,19 +129,19 @@ def tell(seed: int) -> Told:
     network.run(rng.uniform(0, 5))
     network.udp_loss, network.delay = 0.0, 0.002
     taken = network.run(LIMIT, lambda: not network.twins() and network.is_whole())
-    assert taken < LIMIT, f"{told.faults}: {trouble(network)}"
+    assert taken < LIMIT, f"{outcome.faults}: {trouble(network)}"
     network.run(3.0)
-    assert network.run(5.0, network.is_whole) < 5.0, f"{told.faults}: it did not last: {trouble(network)}"
+    assert network.run(5.0, network.is_whole) < 5.0, f"{outcome.faults}: the recovery did not last: {trouble(network)}"
     ids = sorted(host.participant.me.id for host in network.up())
-    assert ids == names, f"{told.faults}: {ids} are left of {names}"
+    assert ids == names, f"{outcome.faults}: {ids} are left of {names}"
     if kind == "later":
         for name in names:
-            assert network.hosts[name].participant.me.identity == runs[name], f"{told.faults}: {name} was disturbed"
-    return told
+            assert network.hosts[name].participant.me.identity == runs[name], f"{outcome.faults}: {name} was disturbed"
+    return outcome
 
 
 def trouble(network: Twins) -> str:
-    """Return who is there, and what each follows."""
+    """Describe the running hosts and their views."""
     views = [
         f"{host.name}={host.participant.me.identity} {view and (view.lineage[-4:], view.number, len(view.members))}"
         for host in network.up()

@@ -61,7 +61,7 @@ def shares_of(view: View, node_id: str) -> dict[str, int]:
 
 @dataclass(slots=True)
 class Write:
-    """A record on its way to the disk, and what waits for it."""
+    """A pending disk write, and the work that waits for it."""
 
     record: Record
     then: tuple[Send, ...]
@@ -69,7 +69,7 @@ class Write:
 
 @dataclass(slots=True)
 class Process:
-    """One run of a node: what a crash takes with it."""
+    """One run of a node: the state that a crash loses."""
 
     core: Agreement
     handoff: Handoff
@@ -120,7 +120,7 @@ class Machine:
 
 
 class World:
-    """Machines, and all that happens to them."""
+    """The simulated machines, their network and their faults."""
 
     def __init__(self, seed: int, *, profile: Profile = LOCAL, trusts_refusal: bool = True) -> None:
         self.rng = random.Random(seed)
@@ -159,7 +159,7 @@ class World:
         return machine
 
     def readdress(self, hosts: Mapping[str, str]) -> None:
-        """Give machines, on which nothing runs, other addresses; one that another machine had before is that one's."""
+        """Give stopped machines other addresses, which may have belonged to other machines."""
         self.note("readdress", "", sorted(hosts.items()))
         for name, host in hosts.items():
             assert self.machines[name].process is None, "a node has one address as long as it lives"
@@ -200,7 +200,7 @@ class World:
         return max(wall, record.incarnation + 1) if record is not None else wall
 
     def kill(self, name: str) -> None:
-        """The process is gone; the kernel closes its sockets and refuses new ones."""
+        """Kill the process. The kernel closes its sockets and refuses new connections."""
         machine = self.machines[name]
         process = machine.process
         if process is None:
@@ -213,17 +213,17 @@ class World:
                 self._later(partial(self._lose_connection, other, other.process, name), self._latency())
 
     def silence(self, name: str) -> None:
-        """The machine is gone from the network, and its process with it."""
+        """Remove the machine from the network, and end its process."""
         self.note("silence", name)
         self.machines[name].is_silent = True
         self._stop(self.machines[name])
 
     def reboot(self, name: str) -> None:
-        """A machine that was silent is back, without its process."""
+        """Bring a silenced machine back, without its process."""
         self.machines[name].is_silent = False
 
     def pause(self, name: str, seconds: float) -> None:
-        """The process is stopped and goes on later; what arrives meanwhile waits for it."""
+        """Pause the process. Its input is queued until it resumes."""
         process = self.machines[name].process
         if process is None or process.is_paused:
             return
@@ -240,8 +240,8 @@ class World:
         waiting, process.inbox = process.inbox, []
         if self.rng.random() < 0.5:
             self._on_time(machine, process)
-        for happen in waiting:
-            happen()
+        for inject in waiting:
+            inject()
         if machine.process is process:
             self._on_time(machine, process)
 
@@ -272,7 +272,7 @@ class World:
                     self.blocked.add((other, one))
 
     def reject(self, one: str, other: str) -> None:
-        """A firewall between the two answers for the other with resets and refusals, though it lives."""
+        """Simulate a firewall between two live machines that answers with resets and refusals."""
         self.blocked |= {(one, other), (other, one)}
         self.rejected |= {(one, other), (other, one)}
         for name, peer in ((one, other), (other, one)):
@@ -283,7 +283,7 @@ class World:
                 self._wake(machine)
 
     def heal(self) -> None:
-        """End every fault of the network and of the machines; who was stopped goes on."""
+        """End all network and machine faults, and resume paused processes."""
         self.note("heal", "")
         self.blocked.clear()
         self.rejected.clear()
@@ -307,21 +307,21 @@ class World:
         return (local - machine.offset) / machine.rate
 
     def run(self, seconds: float, until: Callable[[], bool] | None = None) -> float:
-        """Let time pass; return how much did before `until` held, at most `seconds`."""
+        """Run until `until` holds, for at most `seconds`, and return the elapsed time."""
         began, end = self.now, self.now + seconds
         step = seconds if until is None else UNTIL_STEP
         while self.now < end:
             pause = min(end, self.now + step)
             while self._queue and self._queue[0][0] <= pause:
-                self.now, _, happen = heapq.heappop(self._queue)
-                happen()
+                self.now, _, inject = heapq.heappop(self._queue)
+                inject()
             self.now = pause
             if until is not None and until():
                 return self.now - began
         return seconds
 
-    def _later(self, happen: Callable[[], None], seconds: float) -> None:
-        heapq.heappush(self._queue, (self.now + seconds, next(self._order), happen))
+    def _later(self, inject: Callable[[], None], seconds: float) -> None:
+        heapq.heappush(self._queue, (self.now + seconds, next(self._order), inject))
 
     def _wake(self, machine: Machine) -> None:
         process = machine.process
@@ -344,20 +344,20 @@ class World:
             self.hand_over(machine, process, process.handoff.tick(self.local(machine)))
         self._wake(machine)
 
-    def _do(self, machine: Machine, process: Process, happen: Callable[[], None]) -> None:
-        """Let something happen to the process now, or when it goes on."""
+    def _do(self, machine: Machine, process: Process, inject: Callable[[], None]) -> None:
+        """Run an action in the process now or, if it is paused, when it resumes."""
         if machine.process is not process:
             return
         if process.is_paused:
-            process.inbox.append(happen)
+            process.inbox.append(inject)
         else:
-            happen()
+            inject()
 
     # Effects
 
     def perform(self, machine: Machine, process: Process, effects: Iterable[Effect]) -> None:
         queue = deque(effects)
-        # No word of those who are out is waited for; known here before anything is opened.
+        # Hand-offs do not wait for excluded nodes. Record that before any partition opens.
         self.hand_over(machine, process, process.handoff.excuse(process.core.excused))
         while queue and machine.process is process:
             effect = queue.popleft()
@@ -394,7 +394,7 @@ class World:
                     self._check(machine, process, address)
                 case Depart():
                     self.note("depart", machine.name)
-                    # Let go by the others, or not: then its record is kept, and may be needed.
+                    # A node that the others did not release keeps its record, which may be needed.
                     kept = machine.disk.view if machine.disk is not None else None
                     machine.has_left = kept is None or kept.member(process.who[0]) is None
                     self.kill(machine.name)
@@ -560,7 +560,7 @@ class World:
             self.perform(machine, process, process.core.answered(address, there.core.me.identity, now))
         self._wake(machine)
 
-    # What SWIM would notice
+    # SWIM's claims
 
     def _sense(self, machine: Machine, process: Process) -> None:
         if machine.process is not process:
@@ -616,7 +616,7 @@ class World:
             process.core.death_proofs.ended(held[0], self.local(machine), by_peer=True)
             self._wake(machine)
 
-    # What is told of it
+    # Inspection
 
     def note(self, what: str, name: str, *more: object) -> None:
         self._trace.update(f"{self.now:.6f} {what} {name} {more}\n".encode())
@@ -629,7 +629,7 @@ class World:
         return [machine for machine in self.machines.values() if machine.is_up]
 
     def hopeless(self) -> list[Machine]:
-        """Return those whose lineage has lost its quorum for good, as only an operator can know."""
+        """Return the machines whose lineage has permanently lost its quorum, which only an operator can know."""
         lost: list[Machine] = []
         lineage_states = {m.name: m.process.core.lineage_state for m in self.up() if m.process is not None}
         for machine in self.up():
@@ -651,7 +651,7 @@ class World:
         return lost
 
     def dissolve(self, machine: Machine) -> None:
-        """An operator gives the lineage up."""
+        """Dissolve the lineage, as an operator would."""
         process = machine.process
         assert process is not None
         self.note("dissolve", machine.name)
@@ -660,7 +660,7 @@ class World:
         self._wake(machine)
 
     def trouble(self) -> list[str]:
-        """Return what keeps this from being one serving lineage of exactly those that are up."""
+        """Return why the running nodes are not exactly one serving lineage."""
         found: list[str] = []
         running = [(machine, machine.process) for machine in self.machines.values() if machine.process is not None]
         members = sorted(process.core.me.identity for _, process in running)

@@ -16,12 +16,12 @@ def test_what_costs_the_same_or_less_passes() -> None:
 
 
 def test_what_is_dearer_is_named_with_how_much() -> None:
-    assert compare(kept(1100, 50), kept(1000, 50)) == ["ask: 1100 instructions, +100 (+10.0%) on what is kept"]
-    assert compare(kept(1000, 60), kept(1000, 50)) == ["ask: 60 calls, +10 (+20.0%) on what is kept"]
+    assert compare(kept(1100, 50), kept(1000, 50)) == ["ask: 1100 instructions, +100 (+10.0%) over the stored count"]
+    assert compare(kept(1000, 60), kept(1000, 50)) == ["ask: 60 calls, +10 (+20.0%) over the stored count"]
 
 
 def test_an_operation_that_nobody_keeps_does_not_pass() -> None:
-    assert compare(kept(1, 1), {}) == ["ask: nothing is kept of it"]
+    assert compare(kept(1, 1), {}) == ["ask: no count is stored"]
 
 
 def test_only_our_own_instructions_count() -> None:

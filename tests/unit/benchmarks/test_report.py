@@ -43,7 +43,7 @@ def test_markdown_is_one_line_a_row() -> None:
     assert head.count("|") == rule.count("|") == row.count("|")
     assert "| 120.0<br>110.0 to 190.0 | 1.20<br>at 240 MB/s | <= 3 | yes |" in row
     assert empty == ""
-    assert machine.startswith("Medians of 3 rounds; below, the least and the greatest. ")
+    assert machine.startswith("Medians of 3 rounds; below, the minimum and maximum. ")
 
 
 def rows_of(text: str) -> list[list[str]]:

@@ -13,7 +13,7 @@ from ringcast import task
 T = TypeVar("T")
 
 runs: list[Any] = []
-"""What has begun in this process: async tasks, and all tasks of a simulation."""
+"""The tasks begun in this process: async tasks, and all tasks of a simulation."""
 
 
 class Picky(Exception):

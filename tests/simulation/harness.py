@@ -1,4 +1,4 @@
-"""`Company`: a simulation with its checkers, and a client in each node's process."""
+"""`Harness`: a simulation with its checkers, and a client in each node's process."""
 
 from __future__ import annotations
 
@@ -27,30 +27,29 @@ LIMIT = 5.0
 """Seconds that a call may take."""
 
 GRACE = 30.0
-"""Seconds that it may take longer in true time: its caller may stand still itself."""
+"""Extra seconds allowed for a call, because its caller may be paused."""
 
 RECOVERY = 10.0
 """Virtual seconds after the last heal in which there must be one cluster that serves everything."""
 
 BEGIN_AGAIN = 20.0
-"""The same where they have lost their lineage for good: until they look for another one, hear nobody for a while,
-and agree on who begins it."""
+"""Like `RECOVERY`, after a lineage is permanently lost: nodes must search for another, time out, and found one."""
 
 
-class Company:
-    """Who takes part in a story.
+class Harness:
+    """The nodes, clients and checkers of a scenario.
 
     Attributes:
-        sim: What it is told in.
-        options: Of each machine's node, besides those of all simulated nodes.
-        coming: Starts that are under way.
-        going: Leaves that are under way.
+        sim: The simulation.
+        options: Additional node options for each machine.
+        coming: Starts in progress.
+        going: Leaves in progress.
         operated: How often an operator had to dissolve a lineage.
-        started_over: How often nodes had lost their lineage for good, and took longer than `RECOVERY` to begin again.
+        started_over: How often a lineage was lost, and founding a new one took longer than `RECOVERY`.
     """
 
     def __init__(self, sim: Simulation, **options: Any) -> None:
-        """Be ready to start nodes with these options."""
+        """Store the options for the nodes to be started."""
         self.sim = sim
         self.options: dict[str, dict[str, Any]] = {}
         self.coming: list[asyncio.Task[None]] = []
@@ -70,12 +69,12 @@ class Company:
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        """Be told what actors do."""
+        """Start observing the actors."""
         self._stack.enter_context(witnessed_by(self))
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Be told no more."""
+        """Stop observing the actors."""
         self._stack.close()
 
     def began(self, name: str, key: object, epoch: int) -> None:
@@ -86,11 +85,11 @@ class Company:
         """See `Witness`."""
         self.told.was_handled(number)
 
-    # ---- coming and going ------------------------------------------------------------------------------
+    # ---- joining and leaving --------------------------------------------------------------------------------
 
     async def start(self, name: str) -> None:
         """Start a node, and a client in its process once it is a member."""
-        # Only these: which other classes are imported must not make another run of a seed.
+        # A fixed list, so that a seed's run does not depend on which other classes are imported.
         options = {"hosts": [Counter.__module__], **self._all, **self.options.get(name, {})}
         node = await self.sim.start(name, **options)
         self._nodes.append(node)
@@ -105,12 +104,12 @@ class Company:
             await client
         await self.sim.stop(name)
 
-    def come(self, name: str) -> None:
-        """Start a node beside what else happens."""
+    def start_soon(self, name: str) -> None:
+        """Start a node in the background."""
         self.coming.append(asyncio.create_task(_unless_gone(self.start(name))))
 
-    def go(self, name: str) -> None:
-        """Have a node leave beside what else happens."""
+    def leave_soon(self, name: str) -> None:
+        """Make a node leave in the background."""
         if name not in self._ending:
             self._ending.add(name)
             self.going.append(asyncio.create_task(_unless_gone(self.leave(name))))
@@ -121,7 +120,7 @@ class Company:
         return [name for name, node in self.sim.nodes.items() if node in self._nodes and name not in self._ending]
 
     def is_going(self, name: str) -> bool:
-        """Whether it leaves."""
+        """Return whether the node is leaving."""
         return name in self._ending
 
     async def finish(self) -> None:
@@ -132,7 +131,7 @@ class Company:
 
     @property
     def dead_letters(self) -> int:
-        """How many messages all nodes that ever ran have counted as dead."""
+        """The total of dead letters on all nodes that ever ran."""
         return sum(node.dead_letters.total for node in self._nodes)
 
     # ---- calling -----------------------------------------------------------------------------------------
@@ -176,7 +175,7 @@ class Company:
             self.told.accepted.add(number)
 
     async def block(self, name: str, key: str, seconds: float) -> None:
-        """Have an actor's node stand still, behind a few calls that arrive with it."""
+        """Block the event loop of an actor's node, right after a few calls of the same batch."""
 
         async def call(node: Node) -> None:
             counter = using(node.ref(Counter, key), timeout=LIMIT)
@@ -188,7 +187,7 @@ class Company:
         await self._ask(f"a burst from {name}", name, call)
 
     async def fail(self, name: str, key: str) -> None:
-        """Have an actor fail, and start anew."""
+        """Make an actor fail and restart."""
 
         async def fail(node: Node) -> None:
             await tell(using(node.ref(Counter, key), timeout=LIMIT).fail)
@@ -196,7 +195,7 @@ class Company:
         await self._ask(f"a failure of {key} from {name}", name, fail)
 
     async def crowd(self, name: str, key: str, rng: random.Random) -> None:
-        """Queue before a desk: more than can wait there, and one who takes numbers slowly."""
+        """Overfill a desk's mailbox, and read one of its streams slowly."""
         pause, slowness, count = rng.uniform(0.001, 0.03), rng.choice((0.0, rng.uniform(0, 0.2))), rng.randrange(60)
 
         async def tell_one(number: int) -> None:
@@ -252,10 +251,10 @@ class Company:
             return None
         return await self.outcomes.of(what, self.sim.ask(name, work))
 
-    # ---- looking -----------------------------------------------------------------------------------------
+    # ---- checks --------------------------------------------------------------------------------
 
     async def settled(self, lasting: float = 0.0) -> None:
-        """Wait until all that runs is one cluster that serves, and stays one; every key answers every node."""
+        """Wait until the running nodes are one stable cluster, in which every key answers every node."""
         before = self._lineages()
         try:
             await self._serving(RECOVERY)
@@ -265,7 +264,7 @@ class Company:
             if not hopeless and not begins_again:
                 raise
             self.started_over += begins_again
-            # All that could prove who is dead has died as well. The protocol waits for a person.
+            # All nodes with a proof of death have died too, so the protocol needs an operator.
             self.operated += bool(hopeless)
             for name in hopeless:
                 self.sim.nodes[name]._membership.dissolve("an operator has looked at it")
@@ -273,7 +272,7 @@ class Company:
         found = self.sim.views()
         await asyncio.sleep(lasting)
         trouble = self.sim.serves()
-        assert not trouble, f"it did not last: {trouble}"
+        assert not trouble, f"the recovery did not last: {trouble}"
         assert self.sim.views() == found, f"views change though nothing happens: {found}; {self.sim.views()}"
         for number in range(KEYS):
             for name in self.sim.nodes:
@@ -284,7 +283,7 @@ class Company:
                 )
 
     def _lineages(self) -> set[str]:
-        """Return what the nodes belong to. Where a quorum is lost for good they notice that, and begin again."""
+        """Return the nodes' lineages. Nodes that detect a permanently lost quorum found a new one."""
         lineage_states = [self.sim.lineage_state_of(name) for name in self.sim.nodes]
         return {lineage_state.view.lineage if lineage_state is not None else "none" for lineage_state in lineage_states}
 
@@ -295,7 +294,7 @@ class Company:
             await asyncio.sleep(0.1)
 
     def _missing(self) -> str:
-        """Return who is still to start; raise if somebody could not."""
+        """Report the nodes that have not joined yet; raise if a start has failed."""
         for task in self.coming:
             if task.done():
                 task.result()
