@@ -45,15 +45,15 @@ class QueryOptions:
     secret: str | None
     tls: Certificates | bool | None
 
-    def trust(self) -> Trust:
-        """Load the command's certificate and trusted CAs, in the same way as a node does.
+    def trust(self, unique: str | None = None) -> Trust:
+        """Load the command's certificate and trusted CAs, in the same way as a node does; see `Trust.found`.
 
         Raises:
             UsageError: If the secret or a certificate is unusable.
         """
         try:
             set_up_logs()
-            return Trust.found(self.secret, self.cluster, tls=self.tls)
+            return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique)
         except ConfigError as error:
             raise click.UsageError(str(error)) from None
 

@@ -8,6 +8,10 @@ import sys
 
 import click
 
+from ringcast.errors import ConfigError
+
+from ...discovery.storage.archive import Archive
+from ...discovery.storage.disk import Folder
 from ..reports.cluster import ask_all
 from ..reports.planning import TURNS_LEAST, Observed, Plan, make_plan
 from ..reports.shapes import Report
@@ -24,26 +28,51 @@ REPORTS_MAX = 60
 @query_options
 @click.option("--seconds", type=Number(1, 3600), default=10.0, show_default=True, help="How long to watch.")
 @click.option("--add", type=click.IntRange(0, 100), default=0, metavar="N", help="Predict the effect of N more nodes.")
+@click.option(
+    "--add-dir",
+    multiple=True,
+    metavar="DIR",
+    help="Like --add 1, but exact for the node that will have this data_dir. Stores its id there. Repeatable.",
+)
 @click.option("--remove", multiple=True, metavar="NODE", help="Predict the effect of removing a node. Repeatable.")
 @click.option("--rate", type=Number(1, 10**12), help="Count the nodes needed for this many messages per second.")
 @click.option("--busy", type=Number(0.01, 1), default=0.7, show_default=True, help="Target loop load for --rate.")
 def plan(
-    options: QueryOptions, seconds: float, add: int, remove: tuple[str, ...], rate: float | None, busy: float
+    options: QueryOptions,
+    seconds: float,
+    add: int,
+    add_dir: tuple[str, ...],
+    remove: tuple[str, ...],
+    rate: float | None,
+    busy: float,
 ) -> None:
     """Predict the effect of adding or removing nodes.
 
-    Watches the current load and changes nothing. Exits with code 1 if a member gives no report, or if there were too
-    few messages to plan by.
+    Watches the current load and does not change the cluster. Exits with code 1 if a member gives no report, or if
+    there were too few messages to plan by.
     """
     inquiry = options.inquiry()
     removed = {run(find_member(inquiry, wanted))["id"] for wanted in remove}
-    found = make_plan(run(_observe(inquiry, seconds)), add, removed, rate, busy)
+    added = {_node_id(options, folder): folder for folder in add_dir}
+    observed = run(_observe(inquiry, seconds))
+    for member, _ in observed:
+        if folder := added.get(member["id"]):
+            raise click.UsageError(f"--add-dir {folder} belongs to the member {member['id']}; name a new folder")
+    found = make_plan(observed, add, removed, rate, busy, list(added))
     if options.as_json:
         print_json({"seconds": seconds, **found})
     else:
         _show(found, seconds, rate, busy)
     if not found["enough"]:
         sys.exit(1)
+
+
+def _node_id(options: QueryOptions, data_dir: str) -> str:
+    """Return the id of a node with the command's credentials and this folder, which is created if it is missing."""
+    try:
+        return options.trust(Archive(Folder(data_dir)).node_id).node_id
+    except (OSError, ConfigError) as error:
+        raise click.UsageError(f"--add-dir {data_dir}: {error}") from None
 
 
 async def _observe(inquiry: Inquiry, seconds: float) -> Observed:
@@ -72,7 +101,7 @@ def _show(found: Plan, seconds: float, rate: float | None, busy: float) -> None:
     print_sentence("")
     if moves is not None:
         least, most = map(percent, moves["keys_range"])
-        spread = "" if least == most else f" ({least} to {most}, depending on the new node ids)"
+        spread = "" if least == most else f" ({least} to {most} by node id; --add-dir is exact)"
         print_sentence(
             f"{percent(moves['keys'])} of the keys move{spread}, and {percent(moves['actors'])} of the actors."
         )

@@ -80,12 +80,17 @@ class Outcome:
     busy: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
 
 
-def make_plan(observed: Observed, add: int, remove: Collection[str], rate: float | None, busy: float) -> Plan:
-    """Plan for `add` new nodes and without the nodes `remove`, and count the nodes that `rate` needs."""
+def make_plan(
+    observed: Observed, add: int, remove: Collection[str], rate: float | None, busy: float, add_ids: Sequence[str] = ()
+) -> Plan:
+    """Plan for `add` new nodes and those with `add_ids`, without the nodes `remove`; count those that `rate` needs."""
     loads = {member["id"]: Load(reports[0], reports[-1]) for member, reports in observed}
     members = [member for member, _ in observed]
     trials = [[f"new {number}/{trial}" for number in range(add)] for trial in range(TRIALS if add else 1)]
-    now, outcomes = predict(members, loads, [], []), [predict(members, loads, ids, remove) for ids in trials]
+    now, outcomes = (
+        predict(members, loads, [], []),
+        [predict(members, loads, [*ids, *add_ids], remove) for ids in trials],
+    )
     nodes: list[PlannedNode] = [
         {
             "id": node,
@@ -98,9 +103,8 @@ def make_plan(observed: Observed, add: int, remove: Collection[str], rate: float
         for node, load in loads.items()
     ]
     added = [(one, node) for one, ids in zip(outcomes, trials, strict=True) for node in ids]
-    for _ in range(add):
-        share, loop = fmean(one.share[node] for one, node in added), fmean(one.busy[node] for one, node in added)
-        nodes.append({"id": "new", "rate": None, "share": None, "busy": None, "share_after": share, "busy_after": loop})
+    nodes += [_new_node(node, [(one, node) for one in outcomes]) for node in add_ids]
+    nodes += [_new_node("new", added) for _ in range(add)]
     keys = [one.keys for one in outcomes]
     moves: Moves = {
         "keys": fmean(keys),
@@ -115,10 +119,16 @@ def make_plan(observed: Observed, add: int, remove: Collection[str], rate: float
         "enough": turns >= TURNS_LEAST,
         "rate": seen_rate,
         "nodes": nodes,
-        "moves": moves if add or remove else None,
+        "moves": moves if add or add_ids or remove else None,
         "nodes_needed": max(math.ceil(loops * rate / seen_rate / busy), 1) if rate and seen_rate else None,
         "saturated": [one for member, reports in observed for one in saturated(member["id"], reports)],
     }
+
+
+def _new_node(name: str, trials: list[tuple[Outcome, str]]) -> PlannedNode:
+    """Average the outcomes of a new node. Each comes with the id that the node has in it."""
+    share, busy = fmean(one.share[node] for one, node in trials), fmean(one.busy[node] for one, node in trials)
+    return {"id": name, "rate": None, "share": None, "busy": None, "share_after": share, "busy_after": busy}
 
 
 def predict(members: Sequence[MemberRow], loads: dict[str, Load], add: list[str], remove: Collection[str]) -> Outcome:

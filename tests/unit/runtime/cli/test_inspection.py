@@ -148,6 +148,20 @@ async def test_plan_says_when_it_has_seen_too_little(office: Node) -> None:
     assert "too little to plan by" in text
 
 
+@pytest.mark.slow
+async def test_plan_is_exact_for_a_node_with_a_data_dir(office: Node, tmp_path: Path) -> None:
+    options: dict[str, Any] = {"cluster": new_cluster(), "secret": Path(CREDENTIALS[-1]), "hosts": HOSTS}
+    command = f"plan --seconds 1 --cluster {options['cluster']} --add-dir {tmp_path}/new"
+    async with Node(discovery=[], **options) as first:
+        await first.ref(Clerk, 1).ping()
+        planned = await document(first, command)
+        async with Node(discovery=[Seeds([first.address])], data_dir=tmp_path / "new", **options) as new:
+            moved = new._kinds.owners(new._kinds.named("office:Clerk")).count(new.id) / 1024
+            assert (planned["nodes"][-1]["id"], planned["moves"]["keys_range"]) == (new.id, [moved, moved])
+            assert f"belongs to the member {new.id}" in (await ringcast(new, command)).error
+        assert (await ringcast(first, f"{command}/node")).exit_code == 2
+
+
 async def test_top_prints_all_tables_once(office: Node) -> None:
     text = await screen(office, "top")
     assert re.search(r"node .* class .* office:Clerk\['long'\] \w+ active 61 .* prices 0 0 1 .* task .*idle", text)
