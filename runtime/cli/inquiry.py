@@ -21,9 +21,10 @@ from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from ..clients.announcements import discover_local
 from ..node.control import framed, opened
-from ..reports.reports import NoAnswerError as NoAnswerError
-from ..reports.reports import RefusedError
+from ..reports.errors import NoAnswerError as NoAnswerError
+from ..reports.errors import RefusedError
 from ..reports.shapes import MemberRow
+from ..reports.stalls import answer_within
 from ..transport.frames import HEAD
 
 MAX_ANSWER = 64 << 20
@@ -47,10 +48,8 @@ async def ask(
         NoAnswerError: If the peer is unreachable, times out, is not a node, or refuses the request.
     """
     try:
-        async with asyncio.timeout(limit):
+        async with answer_within(limit, trust, address, expected):
             answer = await exchange(trust, address, request, expected)
-    except TimeoutError:
-        raise NoAnswerError(f"no answer within {limit:g} s: the node hangs, or is stopped") from None
     except asyncio.IncompleteReadError:
         raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
     except HandshakeRefused as error:

@@ -85,7 +85,7 @@ def _show_attention(found: Answer) -> None:
     if len(versions) > 1:
         for version, nodes in sorted(versions.items()):
             print_sentence(f"version {version}: {', '.join(nodes)}")
-    findings = [one for one in found["attention"] if one["rule"] not in ("silent", "disagree", "not_ready")]
+    findings = [one for one in found["attention"] if one["rule"] not in ("silent", "blocked", "disagree", "not_ready")]
     if findings:  # `_show_status` has printed the others
         print_line("")
         print_sentence("Needs attention", "bold")

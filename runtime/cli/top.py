@@ -56,7 +56,7 @@ async def _print(observer: Observer, as_json: bool, every: float | None) -> int:
         else:
             console().print(Screen(overview).everything(console().width))
         if every is None:
-            return int(any(node["state"] == "silent" for node in overview["nodes"]))
+            return int(any(node["state"] in ("silent", "blocked") for node in overview["nodes"]))
         await asyncio.sleep(every)
 
 

@@ -9,10 +9,9 @@ from typing import Any, TypeVar
 
 from ringcast.clock import monotonic
 
-from ..reports.attention import finding
+from ..reports.attention import blocked
+from ..reports.errors import BlockedError, NoAnswerError
 from ..reports.overview import Overview, build_overview
-from ..reports.reports import NoAnswerError
-from ..reports.wording import duration
 from .vitals import Vitals
 
 T = TypeVar("T")
@@ -22,16 +21,6 @@ BLOCKED = 0.6
 LIMIT = 5.0
 """Seconds to wait for a loop that is running. It may have many actors to count, or wait for silent members."""
 POLL = 0.1
-
-
-class BlockedError(NoAnswerError):
-    """The actors' loop stands still."""
-
-    def __init__(self, node: str, seconds: float, at: str, stack: str) -> None:
-        """Describe the stall."""
-        super().__init__(f"The event loop of node {node} has stood still for {duration(seconds)}, at {at}")
-        self.node = node
-        self.stall = {"node": node, "seconds": round(seconds, 1), "at": at, "stack": stack}
 
 
 async def on_loop(vitals: Vitals, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -81,12 +70,11 @@ class LoopBridge:
             self._last = await on_loop(vitals, build)
         except BlockedError as error:
             last = self._last or build_overview([], time.time())
-            advice = "No actor runs there until that line returns. Use await, or move it into asyncio.to_thread."
             return {
                 **last,
                 "cluster": vitals.reports.node.cluster,
                 "summary": f"the event loop of node {error.node} stands still",
-                "attention": [finding("blocked", str(error), advice, error.node, grave=True)],
+                "attention": [blocked(error)],
                 "omitted": {**last["omitted"], "attention": 0},
                 "blocked": error.stall,
             }

@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 
 from ringcast.clock import monotonic
 
-from ..reports.reports import NoAnswerError, RefusedError
+from ..reports.errors import NoAnswerError, RefusedError
 from .access import Access
 from .page import page
 

@@ -53,7 +53,7 @@ function duration(seconds) {
 }
 
 function state(text) {
-  const tone = /^(ready|active|keyed)$/.test(text) ? "good" : /silent|not ready|failing/.test(text) ? "bad" : "warn";
+  const tone = /^(ready|active|keyed)$/.test(text) ? "good" : /silent|blocked|not ready|failing/.test(text) ? "bad" : "warn";
   return el("span", { class: `pill ${tone}` }, text);
 }
 

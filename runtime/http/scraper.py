@@ -12,7 +12,7 @@ from typing import cast
 
 from ringcast.version import __version__
 
-from ..reports.reports import NoAnswerError
+from ..reports.errors import NoAnswerError
 from ..reports.shapes import Report
 from ..reports.validation import validator
 from .bridge import on_loop

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypedDict
 
+from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import Load, notable
-from .reports import NoAnswerError, RefusedError
 from .rows import is_near_limit
 from .shapes import ActorRow, MemberRow, Report
 from .wording import clipped, counted, duration, messages_wait
@@ -43,6 +43,8 @@ def of_cluster(
     for member, answer in answers:
         if isinstance(answer, Load):
             findings += of_node(member, answer.report)
+        elif isinstance(answer, BlockedError):
+            findings.append(blocked(answer))
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
@@ -62,6 +64,12 @@ def silent(member: MemberRow, reason: str) -> Attention:
     """Report a member that does not answer."""
     detail = f"Calls to its actors wait until it answers or is removed. Check its process and log ({clipped(reason)})."
     return finding("silent", f"{_node(member)} does not answer", detail, member["id"], grave=not member["leaving"])
+
+
+def blocked(error: BlockedError) -> Attention:
+    """Report a member whose event loop is blocked."""
+    detail = "No actor runs there until that line returns. Use await, or move it into asyncio.to_thread."
+    return finding("blocked", str(error), detail, error.node, grave=True)
 
 
 def gone(member: MemberRow) -> Attention:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
-from .reports import NoAnswerError, RefusedError
+from .errors import NoAnswerError, RefusedError
 from .shapes import MemberRow
 from .validation import validator
 

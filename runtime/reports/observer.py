@@ -9,9 +9,9 @@ from ringcast.clock import monotonic
 
 from .attention import RECENT
 from .cluster import Cluster, ask_all
+from .errors import NoAnswerError
 from .overview import Overview, build_overview
 from .rates import Load
-from .reports import NoAnswerError
 from .shapes import MemberRow, Report
 from .shared_result import SharedResult
 from .why import Why, explain

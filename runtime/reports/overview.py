@@ -8,8 +8,8 @@ from typing import Any, TypedDict, TypeVar, cast
 
 from . import attention
 from .attention import Attention
+from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import ClassLoad, Load, notable
-from .reports import NoAnswerError, RefusedError
 from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, ViewId, WarningRow
 from .tree import TreeRow, build_tree
 from .usage import cluster_usage
@@ -28,6 +28,8 @@ LIMITS = {
 BYTES_MAX = 240_000
 """The most bytes in those lists together, as JSON."""
 
+_WITHOUT_REPORT: dict[type, str] = {RefusedError: "no report", BlockedError: "blocked"}
+
 
 class NodeRow(TypedDict):
     """One member. Its numbers are zero if it has not reported, and `reason` says why."""
@@ -36,7 +38,7 @@ class NodeRow(TypedDict):
     address: str
     labels: dict[str, str]
     state: str
-    """``ready``, ``leaving``, ``not ready``, ``silent``, or ``no report`` for a node that refuses or is too old."""
+    """``ready``, ``leaving``, ``not ready``, ``blocked``, ``silent``, or ``no report`` if it refuses or is too old."""
     reason: str | None
     up_s: int
     share: float
@@ -168,7 +170,7 @@ def _node(member: MemberRow, answer: Load | NoAnswerError, now: float) -> NodeRo
         "id": member["id"],
         "address": member["address"],
         "labels": member["labels"],
-        "state": "no report" if isinstance(answer, RefusedError) else "silent",
+        "state": _WITHOUT_REPORT.get(type(answer), "silent"),
         "reason": None,
         "up_s": max(int(now - member["started_ms"] / 1000), 0),
         "share": 0.0,

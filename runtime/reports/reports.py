@@ -10,7 +10,7 @@ The same requests arrive on the control channel and, as the verb ``observe``, fr
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
@@ -21,10 +21,13 @@ from ringcast.errors import NodeStopped, Unreachable
 from ...actors.actor import imported_types
 from ...actors.placement import Labels
 from ..routing.node_calls import SYSTEM
+from .errors import NoAnswerError, RefusedError
+from .stalls import answer_within
 
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ...discovery.membership import Membership
+    from ...security.trust import Trust
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..durable.node_store import NodeStore
@@ -43,14 +46,6 @@ MAX_LISTED: Final = 10_000
 PEER_TIMEOUT: Final = 0.8
 """Seconds that a node waits for another member's answer."""
 MARKS_MAX: Final = 4096
-
-
-class NoAnswerError(Exception):
-    """A node or the cluster gave no usable answer. The message gives the cause and the fix."""
-
-
-class RefusedError(NoAnswerError):
-    """A node is alive, but refused the request or does not know it."""
 
 
 class ReportedNode(Protocol):
@@ -90,6 +85,7 @@ class ReportedParts(Protocol):
     system: NodeCalls
     tasks: TaskService
     shared: Shared
+    trust: Trust
 
 
 class Reports:
@@ -106,7 +102,7 @@ class Reports:
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall = longest_stall
         self.tasks, self.shared = parts.tasks, parts.shared
-        self._system, self._membership = parts.system, membership
+        self._system, self._trust, self._membership = parts.system, parts.trust, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
         self._reporter: Reporter | None = None
@@ -170,12 +166,14 @@ class Reports:
 
     async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Any:
         """See `Cluster.request`."""
+        node = member["id"]
+        limit = answer_within(PEER_TIMEOUT, self._trust, member["address"], node)
         try:
-            async with asyncio.timeout(None if member["id"] == self.host.node_id else PEER_TIMEOUT):
-                return await self._system.call(member["id"], VERB, what, dict(details))
-        except TimeoutError:
-            raise NoAnswerError(f"no answer within {PEER_TIMEOUT:g} s: the node hangs, or is stopped") from None
-        except (Unreachable, NodeStopped) as error:
+            async with contextlib.nullcontext() if node == self.host.node_id else limit:
+                return await self._system.call(node, VERB, what, dict(details))
+        except NoAnswerError:
+            raise
+        except (Unreachable, NodeStopped, TimeoutError) as error:
             raise NoAnswerError(str(error)) from None
         except Exception as error:  # whatever the other node raised
             raise RefusedError(str(error)) from None

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from ...actors.ref import display
 from .cluster import Cluster, ask_all
 from .detail import unknown
+from .errors import NoAnswerError, RefusedError
 from .names import parse_actor
-from .reports import NoAnswerError, RefusedError
 from .shapes import ActorDetail, Awaited, MemberRow
 from .wording import counted, duration, messages_wait
 

@@ -58,7 +58,7 @@ async def test_actors_in_trouble_need_attention() -> None:
 async def test_nodes_in_trouble_need_attention() -> None:
     async with cluster(3, hosts=HOSTS) as c:
         await c.block(1, 2)
-        assert rules(await overview(c.node(0))) == ["silent"]
+        assert rules(await overview(c.node(0))) == ["blocked"]
         await asyncio.sleep(2)
         assert rules(await overview(c.node(0))) == ["stall"]
         await c.kill(1)

@@ -8,8 +8,8 @@ from uuid import UUID
 import pytest
 
 from ringcast import Labels, LeastLoaded, Local, Near, props, tell
+from ringcast.runtime.reports.errors import RefusedError
 from ringcast.runtime.reports.names import parse_actor
-from ringcast.runtime.reports.reports import RefusedError
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.reports.office import HOSTS, Clerk, Printer, report, why
 
