@@ -11,11 +11,49 @@ from click.testing import CliRunner
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from ringcast.runtime.cli.commands import cli
+from tests.integration.web.processes import Commands
+from tests.test_docs import DOCS, Session, blocks
 from tests.unit.runtime.codec.test_codec import ROOT
 from tests.unit.runtime.http.gateway import shop
 from tests.unit.runtime.places import Place, gates
 
 pytestmark = pytest.mark.slow
+
+GENERATED_CALLS = """
+import sys
+from actors_client import Client
+from actors_client.api.cart import cart_add, cart_find
+from actors_client.models import CartAdd
+
+with Client(sys.argv[1], headers={"user": "ann"}, verify_ssl=False, httpx_args={"trust_env": False}) as client:
+    print(cart_add.sync("eve", client=client, body=CartAdd(item="tea", n=3)))
+    print(cart_add.sync("eve", client=client, body=CartAdd(item="saffron")).detail)
+    print(cart_find.sync("eve", client=client, tags=["a", "b"]))
+"""
+
+
+def python(folder: Path, *arguments: str) -> str:
+    return subprocess.check_output([sys.executable, *arguments], cwd=folder, text=True, timeout=120)
+
+
+def check_generated_client(document: object, url: str, folder: Path) -> None:
+    (folder / "openapi.json").write_text(json.dumps(document))
+    (folder / "config.json").write_text('{"post_hooks": []}')
+    options = ["--path=openapi.json", "--config=config.json", "--meta=none", "--fail-on-warning"]
+    python(folder, "-m", "openapi_python_client", "generate", *options)
+    assert python(folder, "-c", GENERATED_CALLS, url).splitlines() == ["3", "no saffron", "['a', 'b'] 1 None"]
+
+
+def test_the_tutorials_test_passes_against_a_gateway_alone(tmp_path: Path) -> None:
+    for block in blocks(DOCS / "tutorial.md"):
+        if block.language == "python":
+            Session(tmp_path).save(block)
+    errors = ["--error=auctions:UnknownAuction=404", "--error=auctions:Refused=409"]
+    check = "import httpx, sys, test_service as t; t.check_bids(httpx.Client(base_url=sys.argv[1], timeout=60))"
+    with Commands(tmp_path) as commands:
+        node = commands.start("up", "auctions", "mails", "--alone")
+        gateway = commands.start("gateway", "auctions", "--http=127.0.0.1:0", f"--seed={node['address']}", *errors)
+        python(tmp_path, "-c", check, gateway["url"])
 
 
 @pytest.mark.parametrize("role", ["member", "client"])
@@ -41,6 +79,8 @@ async def test_the_shop_alone_until_sigterm(here: Place, role: str, tmp_path: Pa
             schemas = document["components"]["schemas"]
             assert len({schema.get("title") for schema in schemas.values()}) == len(schemas)
             assert (schemas["Cart_add"]["required"], schemas["Cart_add"]["properties"]["n"]["default"]) == (["item"], 1)
+            if role == "member":
+                await asyncio.to_thread(check_generated_client, document, str(web.base_url), tmp_path)
             gates.clear()
             waiting = asyncio.create_task(web.post("/Till/2/wait"))
             await gates.entered("till", 30)
