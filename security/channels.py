@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["ALPN", "CLIENTS", "CONTROL", "LINKS", "MEMBERSHIP"]
+__all__ = ["ALPN", "CLIENTS", "CONTROL", "LINKS", "MEMBERSHIP", "WATCHDOG"]
 
 MEMBERSHIP: Final = b"M"
 """Joins, views and other membership messages that do not fit in a datagram."""
@@ -19,10 +19,13 @@ CONTROL: Final = b"C"
 """Requests from the command line."""
 CLIENTS: Final = b"L"
 """Calls from clients, which are not cluster members."""
+WATCHDOG: Final = b"W"
+"""Where a node's event loop is blocked, for commands and other members."""
 
 ALPN: Final[Mapping[bytes, str]] = {
     MEMBERSHIP: "ringcast-membership/1",
     LINKS: "ringcast-link/1",
     CONTROL: "ringcast-control/1",
     CLIENTS: "ringcast-client/1",
+    WATCHDOG: "ringcast-watchdog/1",
 }

@@ -53,9 +53,9 @@ def main() -> None:
                 print(f"{name} starts")
         except NoServer as error:
             print(f"{name}: its tests will be skipped: {error}")
-    for name in ("chromium", "prometheus"):
+    for name, package in (("chromium", None), ("prometheus", None), ("systemd-analyze", "systemd")):
         try:
-            print(f"{program(name)} is installed")
+            print(f"{program(name, package)} is installed")
         except pytest.skip.Exception as error:
             print(f"{name}: its tests will be skipped: {error}")
 

@@ -11,6 +11,8 @@ from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, MemberJ
 from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
 from ...security.audit import audit
+from ...security.channels import WATCHDOG
+from ..reports.stalls import StallServer
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
 
@@ -28,6 +30,7 @@ class ClusterEvents:
         on_event: Callable[[Event], None],
         on_connection: Callable[[socket.socket, bytes], None],
         on_failure: Callable[[BaseException], None],
+        stalls: StallServer,
     ) -> None:
         """Create the membership; the callbacks run on the application's event loop."""
         from ...discovery.membership import Membership  # imported late: a tenth of the package's import time
@@ -53,7 +56,9 @@ class ClusterEvents:
             on_fence=lambda why, me: self.from_thread(self._fence, me),
             on_view=lambda view: self.from_thread(self._install, view),
             on_event=lambda event: self.from_thread(self._publish, event),
-            on_connection=lambda sock, channel: self.from_thread(on_connection, sock, channel),
+            on_connection=lambda sock, channel: (
+                stalls.accept(sock) if channel == WATCHDOG else self.from_thread(on_connection, sock, channel)
+            ),
             on_failure=lambda error: self.from_thread(on_failure, error),
             admission=admission_of(config),
             archive=options.archive,

@@ -48,6 +48,7 @@ from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
 from ..reports.reports import Reports
+from ..reports.stalls import StallServer
 from ..shared.shared import Shared
 from ..stores import Store
 from ..tasks.api import TaskMethods
@@ -232,15 +233,16 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._host = host = parts.host
         self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner
         host.kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
+        self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
         self._cluster_events = ClusterEvents(
             parts,
             on_view=self._changed.set,
             on_event=self._publish_event,
             on_connection=self._accept,
             on_failure=self._membership_failed,
+            stalls=StallServer(self._trust, self._watchdog.stall),
         )
         self._membership = self._cluster_events.membership
-        self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
         self._reports = Reports(self, parts, self._membership, self._watchdog.longest_stall)
         self._watchdog.on_beat = self._reports.mark
         self._control = Control(self, host, self._reports, self._trust, self._membership, config)

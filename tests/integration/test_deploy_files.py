@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import servers
+
 pytestmark = pytest.mark.slow
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -36,13 +38,13 @@ def test_hadolint_finds_nothing() -> None:
 
 
 def test_prometheus_accepts_its_configuration() -> None:
-    assert "SUCCESS" in output_of("promtool", "check", "config", "prometheus.yaml")
+    assert "SUCCESS" in output_of(servers.program("promtool", "prometheus"), "check", "config", "prometheus.yaml")
 
 
 def test_systemd_finds_nothing(tmp_path: Path) -> None:
     unit = tmp_path / "ringcast@shop.service"
     unit.write_text((DEPLOY / "ringcast@.service").read_text().replace("/opt/ringcast/bin", str(BIN)))
-    assert output_of("systemd-analyze", "verify", str(unit)) == ""
+    assert output_of(servers.program("systemd-analyze", "systemd"), "verify", str(unit)) == ""
 
 
 @pytest.mark.parametrize("name", ["Containerfile", "kubernetes.yaml", "compose.yaml", "ringcast@.service"])

@@ -153,6 +153,8 @@ def check_blocked_loop(page: Page, nodes: list[Started], folder: Path) -> None:
     (folder / "block").touch()
     expect(page.locator("#todo")).to_contain_text(re.compile(r"stood still for .* at shop.py:\d+"))
     assert fetch(address, "/livez").status == 200
+    page.goto(f"http://{next(node['http'] for node in nodes if node['http'] != address)}/")
+    expect(page.locator("#todo")).to_contain_text(re.compile(r"stood still for .* at shop.py:\d+"))
     (folder / "block").unlink()
     expect(page.locator("#health")).to_contain_text("3 nodes")
 
