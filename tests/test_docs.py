@@ -122,7 +122,7 @@ class Session:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", [str(page.relative_to(ROOT)) for page in PAGES if "```python" in page.read_text()])
-def test_programs_of_a_page_print_what_stands_below_them(page: str, tmp_path: Path) -> None:
+def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) -> None:
     programs: dict[str, str] = {}
     commands: list[str] = []
     with session(tmp_path) as reader:

@@ -1,4 +1,4 @@
-"""The rules of the house that no linter knows."""
+"""Repository conventions that no linter checks."""
 
 import importlib
 import re
@@ -16,7 +16,7 @@ PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
 def tracked(*patterns: str) -> list[Path]:
-    """Return the files that git knows; whatever else lies about is nobody's business."""
+    """Return the files that git tracks."""
     command = ["git", "-C", str(ROOT), "ls-files", "-z", "--", *patterns]
     listed = subprocess.run(command, capture_output=True, text=True)
     if listed.returncode:
@@ -60,7 +60,7 @@ def test_pure_modules_exist(module: str) -> None:
     importlib.import_module(module)
 
 
-def test_no_module_is_named_for_nothing() -> None:
+def test_no_module_has_a_vague_name() -> None:
     vague = {"utils", "util", "helpers", "common", "manager", "impl", "misc"}
     assert [file for file in tracked("*.py") if file.stem in vague] == []
 
@@ -76,13 +76,13 @@ def test_links_of_every_page_lead_somewhere() -> None:
 
 
 def test_examples_are_short() -> None:
-    """Those that also start and kill processes may be longer."""
+    """Examples that also start and kill processes may be longer."""
     lines = {file.name: len(file.read_text().splitlines()) for file in tracked("examples/*.py")}
     with_processes = ("census.py", "bank.py", "auction.py", "importer.py")
     assert {name: n for name, n in lines.items() if n >= 80 and name not in with_processes} == {}
 
 
-def test_no_file_knows_one_machine_or_one_registry() -> None:
+def test_no_file_names_a_specific_machine_or_registry() -> None:
     places = "|".join(
         (
             "/" + "root/",

@@ -1,15 +1,14 @@
-"""What a page promises is held by a test: each of its sentences stands in a list, with the tests that hold it.
+"""Each promise of the security page names the tests that check it.
 
-`tests/promises/security.txt` is the list of docs/security.md. Below each sentence stand its tests, indented, one a
-line, as pytest names them without the folder `tests/`; or a dash, and why it promises nothing:
+`tests/promises/security.txt` lists the sentences of docs/security.md. Indented below each sentence are its tests, as
+pytest ids without `tests/`, or a dash and the reason why the sentence is no promise:
 
     Whoever holds the secret is a member.
-      unit/security/test_trust.py::test_two_of_one_secret_know_each_other
+      unit/security/test_trust.py::test_nodes_with_the_same_secret_authenticate_each_other
     Use a firewall.
       - advice
 
-Whoever adds or changes a sentence finds it in this test's message, to be put into the list. So nobody changes a promise
-without a look at what holds it.
+A new or changed sentence fails this test until it is listed, so no promise changes without a review of its tests.
 """
 
 from __future__ import annotations

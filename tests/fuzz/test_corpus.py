@@ -17,7 +17,7 @@ from tests.fuzz.targets import TARGETS
 CORPUS = HERE / "corpus"
 FILES = sorted(file.relative_to(CORPUS) for file in CORPUS.glob("*/*"))
 MOST = 512 * 1024
-"""Bytes of memory that a decoder may take, beside what it makes of the file: its own buffers, and a link's."""
+"""Bytes that a decoder's and a link's buffers may take, in addition to the decoded value."""
 
 
 def test_each_target_has_a_corpus_and_each_corpus_a_target() -> None:
@@ -26,7 +26,7 @@ def test_each_target_has_a_corpus_and_each_corpus_a_target() -> None:
 
 
 @pytest.mark.parametrize("file", FILES, ids=str)
-def test_nothing_but_the_decoders_own_errors_comes_out(file: Path) -> None:
+def test_corpus_inputs_raise_only_documented_errors(file: Path) -> None:
     target, data = TARGETS[file.parts[0]], (CORPUS / file).read_bytes()
     target(data)
     gc.collect()

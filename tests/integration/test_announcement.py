@@ -18,7 +18,7 @@ GROUP, PORT = "224.0.0.251", 5353
 
 @contextmanager
 def listener() -> Iterator[socket.socket]:
-    """Hear what is said by multicast on this machine's loopback."""
+    """Listen for multicast packets on the loopback."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)

@@ -40,7 +40,7 @@ def test_every_kind_of_workload_is_measured() -> None:
     assert rows["M1"]["ratio_general"] > 0
 
 
-def test_what_tls_costs_is_measured() -> None:
+def test_the_cost_of_tls_is_measured() -> None:
     done = bench("E2", "E4", "H1", "--rounds", "1", "--scale", "0.01", "--json")
     assert done.returncode == 0, done.stderr
     rows = {row["work"]: row for row in map(json.loads, done.stdout.splitlines())}
@@ -58,7 +58,7 @@ def test_large_messages_move_beside_small_ones() -> None:
     assert json.loads(done.stdout)["beside_mb_s"]["general"] > 0
 
 
-def test_a_page_gets_the_table_and_what_it_was_measured_with() -> None:
+def test_markdown_has_the_table_and_the_software_versions() -> None:
     done = bench("L2", "--rounds", "1", "--scale", "0.005", "--markdown")
     assert done.returncode == 0, done.stderr
     head, _, row, _, machine = done.stdout.splitlines()
@@ -68,7 +68,7 @@ def test_a_page_gets_the_table_and_what_it_was_measured_with() -> None:
     assert f"uvloop {version('uvloop')}, msgpack {version('msgpack')}" in machine
 
 
-def test_unknown_workload_is_refused_with_those_that_are() -> None:
+def test_an_unknown_workload_is_refused_with_the_valid_names() -> None:
     done = bench("L9")
     assert done.returncode == 2
     assert (
@@ -77,7 +77,7 @@ def test_unknown_workload_is_refused_with_those_that_are() -> None:
     )
 
 
-def test_asks_through_others_suspended_turns_streams_and_crowds_are_measured() -> None:
+def test_nested_suspending_streaming_and_client_workloads_are_measured() -> None:
     done = bench("N1", "N2", "W1", "W2", "F1", "K1", "--rounds", "1", "--scale", "0.002", "--json")
     assert done.returncode == 0, done.stderr
     rows = {row["work"]: row for row in map(json.loads, done.stdout.splitlines())}
@@ -114,7 +114,7 @@ print(json.dumps(line if sys.argv[1] == "pykka:L2" else {"errors": [{"error": "e
     assert "* pykka, L3: not measured, exit 1: no luck" in done.stdout
 
 
-def test_unknown_peer_is_refused_with_those_that_are() -> None:
+def test_an_unknown_peer_is_refused_with_the_valid_names() -> None:
     done = bench("L2", peers="akka")
     assert done.returncode == 2
     assert "no such peer: akka; there are erlang casty" in done.stderr

@@ -53,7 +53,7 @@ def test_one_node_is_killed_and_the_counts_are_exact() -> None:
     assert sum(node["files"] for node in found["work"]) == 200
 
 
-def test_nobody_killed_nothing_claimed_twice() -> None:
+def test_without_a_kill_nothing_is_claimed_twice() -> None:
     found = report("--limit", "50", "--kill", "0", "--nodes", "2")
     assert found["exact_match"] is True
     assert found["restarts"] == found["replays"] == found["calls_failed"] == 0
@@ -61,7 +61,7 @@ def test_nobody_killed_nothing_claimed_twice() -> None:
     assert found["messages"] == 4 * 33 + 32  # a count and 32 merges a batch, and what each shard holds
 
 
-def test_the_report_for_people() -> None:
+def test_the_text_report() -> None:
     done = census("--limit", "30", "--nodes", "2")
     assert done.returncode == 0, done.stdout + done.stderr
     lines = dict([*line.strip().split("  ", 1), ""][:2] for line in done.stdout.splitlines())
@@ -71,13 +71,13 @@ def test_the_report_for_people() -> None:
 
 
 @pytest.mark.parametrize("wrong", [("--nodes", "0"), ("--kill", "3"), ("--kill", "-1"), ("--limit", "0")])
-def test_what_it_cannot_do_it_refuses(wrong: tuple[str, str]) -> None:
+def test_invalid_options_are_refused(wrong: tuple[str, str]) -> None:
     done = census(*wrong)
     assert done.returncode == 2
     assert "it takes --nodes" in done.stderr
 
 
-def test_a_difference_is_a_no_and_an_exit_of_1() -> None:
+def test_a_count_mismatch_is_reported_with_exit_code_1() -> None:
     """Run the demo with a single-process count that finds one identifier more."""
     wrong = f"""
 import sys
@@ -103,7 +103,7 @@ sys.exit(census.main())
     assert done.stdout.split()[-3:] == ["exact", "match", "no"]
 
 
-def test_what_does_not_tokenize_counts_the_same_everywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_that_do_not_tokenize_are_counted_consistently(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(EXAMPLES)  # pyright: ignore[reportUnknownMemberType]
     demo = importlib.import_module("census")
     good, bad, odd = tmp_path / "good.py", tmp_path / "bad.py", tmp_path / "odd.py"

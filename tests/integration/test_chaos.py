@@ -23,7 +23,7 @@ def test_a_scenario_ends_by_itself_and_prints_its_figures() -> None:
     assert len(rows) == 2
 
 
-def test_what_there_is_not_is_refused() -> None:
+def test_unknown_scenarios_are_refused() -> None:
     done = chaos("z")
     assert done.returncode == 2
     assert "there is no z" in done.stderr

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 class Watcher:
-    """Notes what happens to the membership, from when it was made."""
+    """Records membership events from its creation on."""
 
     def __init__(self, node: Node) -> None:
         self.seen: list[Event] = []
@@ -151,12 +151,12 @@ async def test_a_dissolved_node_starts_over(shop: Shop) -> None:
         at = ("--node", ready["address"])
 
         async def lineage() -> str:
-            # Not `tell`: a node without a lease is not ready, and that is what status finds wrong with it meanwhile.
+            # Not `tell`: status exits with an error while the node has no lease.
             _, out, _ = await shop.say("status", *at, "--json")
             return str(json.loads(out)["nodes"][0]["view"]["lineage"])
 
         before = await lineage()
-        assert (await shop.say("dissolve", ready["address"], *at))[0] == 1  # nobody says yes
+        assert (await shop.say("dissolve", ready["address"], *at))[0] == 1  # not confirmed
         assert await lineage() == before
         code, told, _ = await shop.say("dissolve", ready["address"], "--yes", *at)
         assert code == 0
@@ -175,7 +175,7 @@ async def test_the_second_signal_ends_at_once(shop: Shop) -> None:
             sitting = asyncio.create_task(node.ref(counter, "bob").sit())
             await node.ref(counter, "eve").add(1)
             up.process.send_signal(signal.SIGINT)
-            await watcher.until_leaving(ready["address"])  # bob keeps it from going
+            await watcher.until_leaving(ready["address"])  # bob's turn delays the leave
             assert up.process.returncode is None
             up.process.send_signal(signal.SIGINT)
             assert await up.code() == -signal.SIGINT
@@ -234,7 +234,7 @@ async def test_a_module_that_cannot_be_imported_stops_the_node_and_its_workers(s
     assert "workers exit before they are ready; stopping all of them" in workers[2]
 
 
-async def test_a_port_in_use_is_said(shop: Shop) -> None:
+async def test_a_port_in_use_is_reported(shop: Shop) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -244,7 +244,7 @@ async def test_a_port_in_use_is_said(shop: Shop) -> None:
     assert f"listen='{where}': every port it names is in use" in err
 
 
-async def test_nobody_there(shop: Shop) -> None:
+async def test_status_fails_when_no_node_answers(shop: Shop) -> None:
     code, out, err = await shop.say("status", "--json")
     assert (code, out) == (1, "")
     assert f"no node of cluster '{shop.cluster}' answers on this machine" in err

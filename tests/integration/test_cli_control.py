@@ -53,7 +53,7 @@ async def node() -> AsyncIterator[Node]:
 def asker(
     node: Node, key: SecretKey = KEY, cluster: str | None = None, clock: Callable[[], float] = time.time
 ) -> Trust:
-    """Return whoever has that key."""
+    """Return the trust of a caller with that key."""
     return Trust(FromSecret(Secret((key,)).render().encode(), None), cluster or node.cluster, clock=clock)
 
 
@@ -62,7 +62,7 @@ def inquiry(node: Node, trust: Trust | None = None) -> Inquiry:
 
 
 async def sent(node: Node, data: bytes, trust: Trust | None = None) -> bytes:
-    """Send bytes as one of the cluster; return what comes until the node closes."""
+    """Send bytes over an authenticated connection, and read until the node closes it."""
     context = (trust or asker(node)).dialling(CONTROL)
     async with asyncio.timeout(10):
         reader, writer = await dialled(*split_address(node.address), context, preamble(CONTROL))
@@ -118,7 +118,7 @@ def garbled(body: bytes) -> bytes:
         framed({"what": "locate", "class": "Nobody's", "kind": "str", "key": "one"}),
     ],
 )
-async def test_what_cannot_be_answered_is_refused_with_a_reason(node: Node, request_bytes: bytes) -> None:
+async def test_an_invalid_request_is_refused_with_a_reason(node: Node, request_bytes: bytes) -> None:
     answer = await sent(node, request_bytes)
     assert set(opened(answer[4:])) == {"error"}
     assert (await status(node))["ready"]
@@ -134,7 +134,7 @@ async def test_what_cannot_be_answered_is_refused_with_a_reason(node: Node, requ
         b"\xff" * 4 + b"x" * 100_000,
     ],
 )
-async def test_what_is_cut_off_or_too_long_is_closed_without_a_word(
+async def test_a_truncated_or_oversized_request_is_closed_without_a_reply(
     node: Node, request_bytes: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(control, "LIMIT", 0.2)
@@ -142,7 +142,7 @@ async def test_what_is_cut_off_or_too_long_is_closed_without_a_word(
     assert (await status(node))["ready"]
 
 
-async def test_who_never_finishes_the_handshake_is_let_go(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unfinished_handshake_times_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node._control, "_config", NodeConfig(handshake_timeout=0.05))
     reader, writer = await asyncio.open_connection(*split_address(node.address))
     writer.write(preamble(CONTROL) + b"\x16\x03\x01")
@@ -186,15 +186,15 @@ async def test_hostile_bytes_instead_of_tls_are_counted_and_fill_no_log(
         (KEY, None, 7 * 86400.0, "the peer refuses this side's certificate, which has expired there"),
     ],
 )
-async def test_who_may_not_ask_is_told_why(
+async def test_an_unauthorized_caller_gets_the_reason(
     node: Node, key: SecretKey, cluster: str | None, age: float, said: str
 ) -> None:
     with pytest.raises(NoAnswerError, match=said):
         await inquiry(node, asker(node, key, cluster, clock=lambda: time.time() - age)).first()
 
 
-async def test_whoever_believes_anybody_gets_nothing_but_a_refusal(node: Node, tmp_path: Path) -> None:
-    """Programs that do not check as we do: the node itself refuses them."""
+async def test_the_node_refuses_unauthorized_peers_that_skip_verification(node: Node, tmp_path: Path) -> None:
+    """The node itself must refuse peers that skip certificate verification."""
     client = issue(Secret((KEY,)), node.cluster, CLIENT, "web", now=time.time(), ttl=60.0)
     of_client = client.dialling()
     of_client.set_alpn_protocols([ALPN[CONTROL]])
@@ -235,7 +235,7 @@ async def test_a_knock_is_answered_where_it_came_from(node: Node) -> None:
     assert found == Datagrams(there=True, back=True)
 
 
-async def test_who_never_finishes_a_request_is_let_go(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unfinished_request_times_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "LIMIT", 0.05)
     assert await sent(node, b"\0") == b""
     monkeypatch.undo()
@@ -272,7 +272,7 @@ async def test_a_request_for_unknown_classes_leaves_no_trace(node: Node) -> None
         await look.locate("shop:Class19", "str", "ann")
 
 
-async def test_what_is_no_class_is_not_said_to_be_hosted(node: Node) -> None:
+async def test_a_name_that_is_not_a_class_is_not_reported_as_hosted(node: Node) -> None:
     secret = Secret((KEY,)).render().encode()
     async with Node(cluster=node.cluster, discovery=[Seeds([node.address])], secret=secret) as other:
         await node.spawn(props(Reception), on=LeastLoaded())  # about which the nodes talk
@@ -285,7 +285,7 @@ async def status(node: Node) -> dict[str, Any]:
     return await inquiry(node).first()
 
 
-async def test_status_says_who_and_where(node: Node) -> None:
+async def test_status_reports_identity_and_address(node: Node) -> None:
     told = await status(node)
     assert (told["id"], told["address"], told["cluster"]) == (node.id, node.address, node.cluster)
     assert told["pid"] == os.getpid()

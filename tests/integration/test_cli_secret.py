@@ -67,7 +67,7 @@ async def test_rotation_of_five_nodes_under_load_fails_no_ask(shop: Shop) -> Non
     assert [entry["secret"]["accepts"] for entry in status["nodes"]] == [[key.id]] * (NODES + 1)
 
 
-async def test_each_step_is_refused_until_a_node_with_a_copy_of_its_own_has_it(shop: Shop) -> None:
+async def test_each_step_waits_for_a_node_with_its_own_copy_of_the_secret(shop: Shop) -> None:
     path, copy = shop.folder / "secret", shop.folder / "copy"
     old = made(path).signing
     shutil.copy2(path, copy)
@@ -76,7 +76,7 @@ async def test_each_step_is_refused_until_a_node_with_a_copy_of_its_own_has_it(s
         return await shop.say("secret", "rotate", str(path), "--node", one["address"], *arguments)
 
     async def until(*arguments: str) -> str:
-        """Return what a step says once it is done: nodes look at their files once a second."""
+        """Return a step's output once the step succeeds. Nodes reread their files once a second."""
         async with asyncio.timeout(LIMIT):
             while True:
                 code, out, _ = await rotate(*arguments)
@@ -124,7 +124,7 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
             async with asyncio.timeout(LIMIT):
                 while (await shop.say(*rotate))[0] != 0:
                     pass
-            # This node stays a member, by its other thread, and answers nobody while its loop stands.
+            # The membership thread keeps this node a member while its blocked loop answers nothing.
             blocked = subprocess.run(  # noqa: ASYNC221
                 [sys.executable, "-m", "ringcast", *rotate, "--cluster", shop.cluster, "--timeout", "0.5"],
                 capture_output=True,
@@ -137,7 +137,7 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
     assert len(Secret.read(path).keys) == 2
 
 
-async def test_all_gives_up_on_who_never_catches_up_and_says_who(shop: Shop) -> None:
+async def test_a_full_rotation_times_out_and_names_the_lagging_node(shop: Shop) -> None:
     path, copy = shop.folder / "secret", shop.folder / "copy"
     made(path)
     shutil.copy2(path, copy)

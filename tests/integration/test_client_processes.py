@@ -1,4 +1,4 @@
-"""A client of real processes: it goes on with another node when its own leaves, or is killed."""
+"""A client fails over to another node process when its gateway leaves or is killed."""
 
 from __future__ import annotations
 

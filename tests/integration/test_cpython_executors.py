@@ -56,7 +56,7 @@ def pool() -> Iterator[Executor]:
 
 
 @pytest.mark.parametrize("module", SUITES)
-def test_suite(module: str, pool: Executor) -> None:
+def test_cpythons_executor_tests_pass(module: str, pool: Executor) -> None:
     class OnTheCluster(unittest.TestCase):
         worker_count = WORKERS
 

@@ -39,7 +39,7 @@ from tests.integration.memberships import (
 pytestmark = pytest.mark.slow
 
 
-async def test_alone_it_is_ready_at_once_and_leaves_nothing_running() -> None:
+async def test_a_single_node_is_ready_at_once_and_leaves_nothing_running() -> None:
     threads = set(threading.enumerate())
     one = Recorder("one")
     began = time.monotonic()
@@ -90,13 +90,13 @@ async def test_all_started_at_once_with_the_same_seeds_are_one_cluster() -> None
         assert all(by_number[(view.lineage, view.number)] == view for node in nodes for view in node.views)
 
 
-async def test_a_view_is_packed_once_for_all_that_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_view_is_packed_once_for_all_recipients(monkeypatch: pytest.MonkeyPatch) -> None:
     packed: list[Decided] = []
     encode = Codec.encode
 
     def noting(codec: Codec, envelope: Envelope) -> bytes:
         if isinstance(envelope.message, Decided):
-            packed.append(envelope.message)  # and kept: its identity is not another's
+            packed.append(envelope.message)  # kept alive, so that its id() is not reused
         return encode(codec, envelope)
 
     monkeypatch.setattr(Codec, "encode", noting)
@@ -121,7 +121,7 @@ async def test_a_graceful_leave_shows_leaving_first_and_is_no_loss() -> None:
             assert leaving is not None
             assert leaving.leaving
             await one.until(lambda: leaving in one.views[-1].members)
-            # Nothing is its own any more, and what it had is open at the other.
+            # The leaving node owns nothing, and its partitions are open on the other node.
             await one.until_open()
             assert shares_of(one.membership.view, "two") == {CLASS: 0}
             await two.leave()
@@ -191,7 +191,7 @@ async def test_a_port_in_use_is_a_config_error_and_a_range_takes_the_next() -> N
         ("127.0.0.1:0", "host:port", "takes the 'host' or 'host:port'"),
     ],
 )
-async def test_wrong_addresses_say_what_they_take(listen: str, advertise: str | None, says: str) -> None:
+async def test_address_errors_show_the_expected_form(listen: str, advertise: str | None, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         await Recorder("one", listen=listen, advertise=advertise).membership.start()
 
@@ -308,7 +308,7 @@ async def test_a_datagram_to_a_name_is_lost_until_the_name_is_resolved() -> None
         datagrams.close()
 
 
-async def test_without_multicast_it_warns_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_multicast_it_warns_and_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(**options: object) -> None:
         raise OSError("no such device")
 

@@ -54,7 +54,7 @@ async def failure(trust: Trust, address: str, limit: float = 5.0) -> ProbeFailur
     return found
 
 
-async def test_a_node_that_is_well(node: Node) -> None:
+async def test_a_healthy_node_passes(node: Node) -> None:
     found = await examine(trust(node), node.address, 5.0)
     assert isinstance(found, Examined)
     assert found.status["id"] == node.id
@@ -74,12 +74,12 @@ async def test_the_wrong_port(node: Node, unused_tcp_port: int) -> None:
     assert "no node listens there" in found.found
 
 
-async def test_a_name_that_is_none(node: Node) -> None:
+async def test_an_unresolvable_host_name_is_reported(node: Node) -> None:
     found = await failure(trust(node), "nobody.invalid:7400")
     assert "cannot be resolved" in found.found
 
 
-async def test_another_secret_tells_who_it_says_it_is(node: Node) -> None:
+async def test_a_node_with_another_secret_is_reported_with_its_claimed_identity(node: Node) -> None:
     found = await failure(trust(node, OTHER), node.address)
     assert "the peer has another secret, or none of this cluster" in found.found
     assert f"it says that it is node {node.id} of cluster '{node.cluster}', signed by key {OLD.id}" in found.found
@@ -146,7 +146,7 @@ async def test_a_node_without_tls() -> None:
         assert isinstance(await examine(in_clear, node.address, 5.0), Examined)
 
 
-async def test_multicast_works_where_it_does_and_else_says_why() -> None:
+async def test_the_multicast_check_passes_or_gives_a_reason() -> None:
     assert await multicast_fails("127.0.0.1") is None
     assert await multicast_fails("203.0.113.77") in ("No such device", "Cannot assign requested address")
     assert "127.0.0.1" in {interface.address for interface in interfaces()}
@@ -178,7 +178,7 @@ async def diagnosis(shop: Shop, *arguments: str) -> tuple[int, dict[str, list[di
     return code, by_level
 
 
-async def test_the_command_over_nodes_of_ours_and_of_others(shop: Shop) -> None:
+async def test_the_command_diagnoses_own_and_foreign_nodes(shop: Shop) -> None:
     create_private(shop.folder / "secret", secret(OLD).decode())
     create_private(shop.folder / "other", secret(OTHER).decode())
     async with shop.up("--secret", "secret") as up, shop.up("--secret", "other") as other:
@@ -187,7 +187,7 @@ async def test_the_command_over_nodes_of_ours_and_of_others(shop: Shop) -> None:
             cluster=shop.cluster, discovery=[Seeds([ready["address"]])], hosts=[], secret=secret(OLD)
         ) as node:
             await node.wait_for_members(2, LIMIT)
-            # This node announces nothing: it is heard of from the other.
+            # This node is not announced, and is found through the other.
             code, found = await diagnosis(shop, "--secret", "secret", "--seconds", "2")
         assert (code, found["problem"]) == (0, [])
         abouts = {finding["about"] for finding in found["ok"]}
@@ -204,7 +204,7 @@ async def test_the_command_over_nodes_of_ours_and_of_others(shop: Shop) -> None:
     assert "the peer has another secret" in problem["found"]
 
 
-async def test_the_command_where_nobody_is(shop: Shop) -> None:
+async def test_the_command_when_no_node_runs(shop: Shop) -> None:
     code, found = await diagnosis(shop, "--seconds", "0.5")
     assert code == 1
     assert "there is none to examine" in found["problem"][0]["found"]

@@ -28,7 +28,7 @@ WORKER = Path(__file__).with_name("durable_worker.py")
 
 
 class Worker:
-    """One process; what it has said stays known when it is killed."""
+    """One process, whose acknowledgements are kept after it is killed."""
 
     def __init__(self, store: str, name: str) -> None:
         self.store = store
@@ -40,7 +40,7 @@ class Worker:
         self._reading: asyncio.Task[None]
 
     async def start(self) -> None:
-        """Start it, under a name of its own each time."""
+        """Start the process under a new name."""
         self.run += 1
         program = sys.executable, str(WORKER), self.store, f"{self.name}{self.run}"
         environment = {**os.environ, "RINGCAST_LOG": "critical", "PYTHONPATH": str(WORKER.parents[2])}
@@ -50,19 +50,19 @@ class Worker:
     async def _read(self) -> None:
         assert self.process.stdout is not None
         async for line in self.process.stdout:
-            if line.endswith(b"\n"):  # what was cut off was not said
+            if line.endswith(b"\n"):  # a partial line is no acknowledgement
                 key, operation = line.decode().split()
                 self.acknowledged.append((int(key), operation))
                 self.heard.set()
 
     async def progress(self) -> None:
-        """Return when it has acknowledged something more."""
+        """Wait for the next acknowledgement."""
         self.heard.clear()
         async with asyncio.timeout(30):
             await self.heard.wait()
 
     async def kill(self) -> None:
-        """Kill it, and hear its last words."""
+        """Kill the process, and read its remaining output."""
         self.process.kill()
         await self.process.wait()
         await self._reading
@@ -89,7 +89,7 @@ async def test_no_acknowledged_write_is_lost_and_none_is_applied_twice(store: st
         if chance.random() < 0.5:
             await victim.kill()
             await victim.start()
-        else:  # it is stopped wherever it is, and goes on when others have written to its actors
+        else:  # pause the worker until others have written to its actors
             victim.process.send_signal(signal.SIGSTOP)
             others = [worker for worker in workers if worker is not victim]
             try:

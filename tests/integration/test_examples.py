@@ -71,7 +71,7 @@ def test_a_client_calls_what_it_may_from_outside() -> None:
     assert left_out == "refused: the credential of client web allows Cart.add, Cart.empty; not Cart.items"
 
 
-def test_the_mistake_says_what_it_is_and_what_to_do() -> None:
+def test_the_mistake_example_explains_the_error_and_its_fix() -> None:
     error, after = output_of("cycle_mistake").splitlines()
     assert error.startswith("CallCycle: cycle_mistake:Left['l'].note was called by a chain of asks")
     assert "make the call with tell()" in error

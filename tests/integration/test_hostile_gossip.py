@@ -27,7 +27,7 @@ async def test_damaged_and_repeated_datagrams_are_refused_also_after_a_restart()
 
 async def test_a_flood_of_announcements_neither_fills_a_node_nor_hides_the_others() -> None:
     figures = await announcements(400, 400, watched=0.0)
-    # What is shown without a pause, and what the pace has let through in the time that it took.
+    # The initial burst, plus the dials that the rate limit allows in the elapsed time.
     assert figures.remembered <= 32 + figures.seconds / 0.1 + 1
     assert figures.found_after < 20
     assert figures.grown_mib < 32

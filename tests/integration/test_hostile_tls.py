@@ -42,7 +42,7 @@ async def test_nine_of_nine_are_refused_on_both_channels_and_reach_no_decoder() 
     assert figures.is_untouched
 
 
-async def test_who_is_refused_a_link_is_told_why() -> None:
+async def test_a_refused_peer_receives_the_reason() -> None:
     said = {attempt.name: attempt.words for attempt in (await matrix(CONFIG)).attempts if attempt.channel == "A"}
     for name, words in {
         "no certificate": "requires a certificate",

@@ -55,8 +55,8 @@ async def test_both_dial_at_once_and_no_call_is_lost(attempt: int) -> None:
         assert (forth_said, back_said) == (expected, expected)
 
 
-async def test_a_dial_that_has_begun_is_void_by_what_is_told_from_then_on() -> None:
-    """It may be given up in the middle of TLS, and its hello still arrive: it must not replace what is up."""
+async def test_a_hello_marks_earlier_dials_as_stale() -> None:
+    """The hello of a dial abandoned during TLS may still arrive, and must not replace the live connection."""
     async with pair("numbered") as (one, two):
         ref = await there(two, one)
         assert await ref.say("hello") == "hello"
@@ -85,7 +85,7 @@ async def test_a_connection_that_ended_is_dialled_again() -> None:
             connection.abort("cut by the test")
 
 
-async def test_a_cut_under_a_call_says_so_and_a_read_is_sent_again() -> None:
+async def test_a_lost_connection_fails_a_call_and_retries_a_read() -> None:
     async with pair("cut-under") as (one, two):
         ref = await there(one, two)
         await ref.say("hello")

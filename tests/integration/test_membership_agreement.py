@@ -38,7 +38,7 @@ def driver_of(recorder: Recorder) -> Driver:
 
 
 def dialled(one: Recorder, address: str, name: str) -> Link | None:
-    """Return the link that `one` keeps to that address for what its end will prove, if the node has answered there."""
+    """Return the link with which `one` watches that address for a death, if the node there has answered."""
     link = driver_of(one)._links.watching(address)
     return link if link is not None and link.speaker is not None and link.speaker[0] == name else None
 
@@ -69,7 +69,7 @@ async def test_each_voter_keeps_a_connection_of_its_own_to_each_member() -> None
 
 
 class Later(Seeds):
-    """Shows its addresses once the node takes part, not before, and takes its time to end."""
+    """A source that reports its addresses only after the node has joined, and stops slowly."""
 
     async def start(
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
@@ -78,15 +78,15 @@ class Later(Seeds):
             asyncio.get_running_loop().call_later(0.05, found, address)
 
     async def stop(self) -> None:
-        await asyncio.sleep(LOCAL.lease)  # a timer that was left behind comes within
+        await asyncio.sleep(LOCAL.lease)  # long enough for a leftover timer to fire
 
 
-async def test_who_finds_addresses_as_it_runs_leaves_without_a_failure() -> None:
+async def test_a_node_that_finds_addresses_late_leaves_cleanly() -> None:
     one = Recorder("one", [Later(free_addresses(20))])
     async with started(one):
         await eventually(lambda: one.membership.stats().get("dials_refused", 0) >= 20)
         await one.leave()
-    await asyncio.sleep(0)  # what its thread told last is here
+    await asyncio.sleep(0)  # delivers the membership thread's last events
     assert one.failures == []
 
 
@@ -121,7 +121,7 @@ async def test_without_trust_in_refusals_the_survivor_of_two_stops_and_keeps_its
         assert one.member_events(MemberLost) == []
 
 
-async def test_a_connection_that_ends_is_looked_into_and_who_answers_stays() -> None:
+async def test_a_closed_connection_triggers_a_probe_and_a_live_member_stays() -> None:
     one = Recorder("one")
     async with started(one):
         two = Recorder("two", [Seeds([one.membership.address])])
@@ -138,14 +138,14 @@ async def test_a_connection_that_ends_is_looked_into_and_who_answers_stays() -> 
 
             two.membership._call(cut)
             await eventually(lambda: dialled(one, two.membership.address, "two") not in (None, first))
-            # It goes on having its lease from the very member that looked dead for a moment.
+            # The member that briefly looked dead keeps renewing the lease.
             until = one.gate.until
             await eventually(lambda: one.gate.until > until)
             assert one.member_events(MemberLost) == two.member_events(MemberLost) == []
             assert one.membership.stats()["proven_dead"] == 0
 
 
-async def test_another_key_under_the_id_of_a_live_member_is_refused_and_said_once() -> None:
+async def test_another_key_under_the_id_of_a_live_member_is_refused_and_logged_once() -> None:
     one = Recorder("one")
     async with started(one):
         two = Recorder("two", [Seeds([one.membership.address])])
@@ -204,7 +204,7 @@ async def test_a_dissolved_lineage_is_left_as_a_new_run_after_a_fence() -> None:
         await eventually(lambda: one.gate.is_open)
 
 
-async def test_who_leaves_hands_over_before_it_is_let_go() -> None:
+async def test_a_leaving_node_hands_over_before_it_is_removed() -> None:
     one = Recorder("one")
     async with started(one):
         two = Recorder("two", [Seeds([one.membership.address])])
@@ -217,7 +217,7 @@ async def test_who_leaves_hands_over_before_it_is_let_go() -> None:
             assert share.enter(first)
             await two.membership.announce_leaving()
             await two.until(lambda: share.draining == 1 << first)
-            # All but what still runs there is open here.
+            # All partitions are open here, except those with running turns on the leaving node.
             await one.until(lambda: bin(one.membership.shares["shop:Cart"].open).count("1") == 1023)
             assert share.leave(first)
             two.membership.emptied()
@@ -276,7 +276,7 @@ async def test_a_second_process_with_the_same_folder_is_refused(tmp_path: Path) 
         assert [member.id for member in again.membership.view.members] == [archive.node_id]
 
 
-async def test_two_with_records_that_were_both_killed_go_on_in_their_lineage(tmp_path: Path) -> None:
+async def test_two_killed_nodes_with_records_resume_their_lineage(tmp_path: Path) -> None:
     addresses = free_addresses(2)
     lineages: list[str] = []
     for _ in range(2):

@@ -39,7 +39,7 @@ Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def alive(recorder: Recorder) -> None:
-    """Wait until the membership has shown that it still does what it is there for."""
+    """Check that the membership still works."""
     recorder.membership.update(labels={"still": "here", "at": str(time.monotonic())})
     me = recorder.membership.me
     await recorder.until(lambda: any(member.labels == me.labels for member in recorder.views[-1].members))
@@ -181,7 +181,7 @@ async def test_a_handshake_that_stops_is_given_up(count: int, ends_by: str) -> N
         await alive(one)
 
 
-async def test_every_bit_of_a_hello_may_be_wrong() -> None:
+async def test_any_flipped_bit_in_a_hello_is_survived() -> None:
     one = Recorder("one")
     async with started(one):
         loop = asyncio.get_running_loop()
@@ -206,7 +206,7 @@ MATRIX: dict[str, Callable[[], ssl.SSLContext]] = {
 
 
 @pytest.mark.parametrize("context", MATRIX.values(), ids=MATRIX.keys())
-async def test_who_cannot_be_believed_is_refused_by_an_alert(context: Callable[[], ssl.SSLContext]) -> None:
+async def test_an_untrusted_peer_is_refused_with_a_tls_alert(context: Callable[[], ssl.SSLContext]) -> None:
     async def speak(to: Recorder) -> None:
         async with asyncio.timeout(REFUSED_WITHIN), shaken(to, context()) as (reader, writer):
             writer.write(framed(b"too early"))
@@ -221,7 +221,7 @@ async def test_who_cannot_be_believed_is_refused_by_an_alert(context: Callable[[
 
 
 @pytest.mark.parametrize("context", [for_another_channel, without_alpn, of_another_cluster])
-async def test_who_has_no_business_here_is_closed_without_a_word(context: Callable[[], ssl.SSLContext]) -> None:
+async def test_a_peer_not_allowed_on_the_channel_is_closed_silently(context: Callable[[], ssl.SSLContext]) -> None:
     one = Recorder("one")
     async with started(one):
         async with shaken(one, context()) as (reader, writer):
@@ -232,12 +232,12 @@ async def test_who_has_no_business_here_is_closed_without_a_word(context: Callab
         assert one.membership.stats().get("malformed", 0) == 0
 
 
-# ---- from who has proved to be somebody ------------------------------------------------------------------
+# ---- authenticated peers -----------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sent", [b"", b"\0\0", b"\0\0\1\0half"], ids=["nothing", "half a length", "half a frame"])
-async def test_a_proven_peer_has_to_speak_in_time(sent: bytes) -> None:
+async def test_a_silent_authenticated_peer_times_out(sent: bytes) -> None:
     one = Recorder("one")
     async with started(one), shaken(one, trust_of("two").dialling(MEMBERSHIP)) as (reader, writer):
         writer.write(sent)
@@ -250,7 +250,7 @@ async def test_a_proven_peer_has_to_speak_in_time(sent: bytes) -> None:
 @pytest.mark.parametrize(
     "sent", [b"\xff" * 8, framed(b""), framed(b"\xc1"), framed(b"\x96" * 50_000)], ids=["claim", "empty", "odd", "deep"]
 )
-async def test_what_a_proven_peer_sends_is_still_judged(sent: bytes) -> None:
+async def test_invalid_data_from_an_authenticated_peer_closes_the_connection(sent: bytes) -> None:
     one = Recorder("one")
     async with started(one), shaken(one, trust_of("two").dialling(MEMBERSHIP)) as (reader, writer):
         writer.write(sent)
@@ -293,7 +293,7 @@ async def answered(reader: asyncio.StreamReader) -> None:
 
 
 async def hung_up(reader: asyncio.StreamReader) -> None:
-    """Wait until the membership has closed, whatever it has still said."""
+    """Discard input until the membership closes the connection."""
     async with asyncio.timeout(REFUSED_WITHIN):
         with contextlib.suppress(ConnectionError):
             await reader.read()
@@ -412,7 +412,7 @@ async def test_a_seed_that_says_nothing_is_logged_and_tried_again() -> None:
 
 
 class Found:
-    """A source that nobody named, as multicast is."""
+    """A source whose addresses are discovered rather than configured, like multicast."""
 
     is_explicit = False
 
@@ -448,7 +448,7 @@ async def test_a_stranger_that_was_only_found_is_ignored_and_logged_once_at_both
 # ---- rotation --------------------------------------------------------------------------------------------
 
 
-async def test_a_rotation_keeps_members_and_puts_out_who_has_only_the_dropped_key(tmp_path: Path) -> None:
+async def test_a_rotation_keeps_members_and_evicts_a_node_with_only_the_dropped_key(tmp_path: Path) -> None:
     old, new = new_key(1), new_key(2)
     paths = {name: tmp_path / name for name in "abc"}
     [address] = free_addresses(1)

@@ -21,7 +21,7 @@ OURS, OTHERS, NEW = "0a" * 16, "0b" * 16, "0c" * 16
 
 
 class Listener:
-    """One source, and what it has shown."""
+    """A source, and the addresses that it has reported."""
 
     def __init__(self, tags: tuple[str, ...] = (OURS,), address: str = "127.0.0.1:4000", is_loopback: bool = True):
         self.source = Zeroconf(["127.0.0.1"])
@@ -48,7 +48,7 @@ class Listener:
 
 @contextlib.asynccontextmanager
 async def listening(*listeners: Listener) -> AsyncGenerator[socket.socket]:
-    """Start them, and return a stranger's socket."""
+    """Start the listeners, and provide a socket for forged announcements."""
     with multicaster() as udp:
         try:
             for listener in listeners:
@@ -68,7 +68,7 @@ def say(udp: socket.socket, packets: Iterable[bytes]) -> None:
         udp.sendto(announced, MDNS)
 
 
-async def test_what_cannot_be_a_node_of_this_cluster_is_not_shown() -> None:
+async def test_foreign_and_invalid_announcements_are_ignored() -> None:
     rng = random.Random(1)
     one = Listener()
     async with listening(one) as udp:
@@ -86,7 +86,7 @@ async def test_what_cannot_be_a_node_of_this_cluster_is_not_shown() -> None:
                 announcement(label(8).upper(), "127.0.0.1", 9),
                 announcement(label(9), "127.0.0.1", 9, name=f"{label(9)}.sub.{SERVICE_TYPE}"),
                 *(rng.randbytes(rng.randrange(1400)) for _ in range(100)),
-                # What it says of itself is not even read.
+                # The announcement's description of the node is not read.
                 announcement(label(10), "127.0.0.1", 10, text=rng.randbytes(1100)),
             ],
         )
@@ -103,7 +103,7 @@ async def test_a_node_that_others_can_reach_is_not_made_to_dial_its_own_loopback
         assert one.found == ["10.0.0.1:9"]
 
 
-async def test_of_a_flood_a_bounded_number_is_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_of_announcements_takes_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multicast, "_PAUSE", 0.0)
     one = Listener()
     async with listening(one) as udp:
@@ -126,7 +126,7 @@ async def test_a_flood_cannot_raise_the_pace() -> None:
         assert time.monotonic() - began >= 7 * multicast._PAUSE
 
 
-async def test_who_is_announced_without_an_address_is_asked_for_it_and_not_too_many_at_once() -> None:
+async def test_missing_addresses_are_queried_with_bounded_concurrency() -> None:
     one = Listener()
     async with listening(one) as udp:
         for number in range(1, 101):
@@ -154,7 +154,7 @@ async def test_an_address_is_gone_when_nobody_announces_it_any_more() -> None:
         await one.until(lambda: one.gone == ["127.0.0.1:3", "127.0.0.1:9"])
 
 
-async def test_tags_change_step_by_step_and_everybody_is_found_all_the_while() -> None:
+async def test_nodes_stay_discoverable_while_tags_rotate() -> None:
     one, two = Listener((OURS,), "127.0.0.1:1"), Listener((OURS,), "127.0.0.1:2")
     async with listening(one, two):
         await one.until(lambda: "127.0.0.1:2" in one.found)

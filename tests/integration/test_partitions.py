@@ -43,7 +43,7 @@ def host_of(process: NodeProcess) -> Host:
     return process.host
 
 
-async def test_the_minority_stops_and_the_majority_goes_on() -> None:
+async def test_the_minority_stops_and_the_majority_continues() -> None:
     split = await parted(1, 6.0, profile="local")
     assert max(split.served) <= LOCAL.lease + 0.5
     assert max(split.answered) <= 6.0

@@ -20,11 +20,11 @@ pytestmark = pytest.mark.slow
 
 SERVICE = Path(__file__).with_name("auction.py")
 NOWHERE = "127.0.0.1:1"
-"""Nobody listens there: who looks there is of a cluster, and has found nobody yet."""
+"""A seed where nothing listens, for a node that has discovery but finds no peer."""
 
 
 class Note(DurableActor[dict[str, str]], name="test.Note"):
-    """Of another service than the auctions."""
+    """An actor of an unrelated service."""
 
     async def take(self, text: str) -> str:
         return self.state.setdefault("text", text)
@@ -65,7 +65,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         yield server.address
 
 
-async def test_who_is_no_member_is_refused_until_the_service_is_killed(store: str) -> None:
+async def test_a_non_member_is_refused_until_the_service_is_killed(store: str) -> None:
     async with service(store, "auctions", NOWHERE) as running:
         alone = Node(cluster="auctions", discovery=[], store=store)
         with pytest.raises(StoreError, match=r"cluster 'auctions'.*discovery=\[\].*store=\"memory:\""):

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 RECOVERY = 8.0
-"""Seconds within which what was lost is there again."""
+"""Seconds within which lost actors must run again."""
 
 _clusters = itertools.count(1)
 
@@ -88,7 +88,7 @@ async def cluster(size: int) -> AsyncIterator[tuple[Node, list[Child]]]:
 
 
 async def pid_of(ref: Any, *, other_than: int = 0) -> int:
-    """Return the process where an actor is, once it is in another one."""
+    """Wait until an actor has moved to another process, and return that pid."""
     end = time.monotonic() + RECOVERY
     while True:
         pid: int = await using(ref, timeout=max(end - time.monotonic(), 0.1)).where()
@@ -96,7 +96,7 @@ async def pid_of(ref: Any, *, other_than: int = 0) -> int:
             return pid
 
 
-async def test_what_was_lost_with_its_node_runs_again_under_the_same_ref() -> None:
+async def test_an_actor_lost_with_its_node_restarts_under_the_same_ref() -> None:
     async with cluster(3) as (node, children):
         refs = [await node.spawn(props(Leaf, str(n)), name=f"leaf-{n}") for n in range(20)]
         short = [await node.spawn(props(Leaf), restart=TEMPORARY) for _ in range(6)]
@@ -112,7 +112,7 @@ async def test_what_was_lost_with_its_node_runs_again_under_the_same_ref() -> No
             async with asyncio.timeout(RECOVERY):
                 assert [await end for end in ends] == ["lost" for _ in gone]
                 assert [await ref.word() for ref in refs] == [str(n) for n in range(20)]
-                await asyncio.sleep(1.0)  # whom a watch has not caught up with by its end is "lost": no reason is kept
+                await asyncio.sleep(1.0)  # lets the watch catch up; otherwise it reports "lost", as no reason is kept
                 assert not first.done(), "a watch follows what was started again"
                 await node.stop(refs[0])
                 assert await first == "stopped"
@@ -158,7 +158,7 @@ async def test_a_tree_outlives_two_nodes_of_five_at_once() -> None:
         assert [await leaf.word() for leaf in leaves] == ["leaf 0", "leaf 1", "leaf 2"]
 
 
-async def test_names_are_given_once_however_many_ask_at_a_time() -> None:
+async def test_concurrent_spawns_of_one_name_create_one_actor() -> None:
     async with cluster(3) as (node, _), Node(cluster=node.cluster, hosts=[]) as other:
         await other.wait_for_members(5, timeout=10)
         spawns = [one.spawn(props(Leaf, str(n)), name=f"n{n % 10}") for n in range(40) for one in (node, other)]
@@ -173,7 +173,7 @@ async def test_names_are_given_once_however_many_ask_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("graceful", [True, False])
-async def test_asks_go_on_while_nodes_leave(graceful: bool) -> None:
+async def test_asks_continue_while_nodes_leave(graceful: bool) -> None:
     async with cluster(3) as (node, children):
         refs = [await node.spawn(props(Leaf, str(n)), name=f"leaf-{n}") for n in range(12)]
         tree = await node.supervise(Tree, name="tree")
@@ -208,7 +208,7 @@ async def test_a_node_that_leaves_says_where_its_actors_are() -> None:
             assert await using(ref, timeout=RECOVERY).word() == "w"
 
 
-async def test_a_watch_is_told_once_though_watcher_and_watched_have_moved() -> None:
+async def test_a_watch_is_notified_once_though_watcher_and_watched_have_moved() -> None:
     async with cluster(4) as (node, children):
         a, b, *_ = children
         watcher = await node.spawn(props(Leaf), name="watcher", on=Labels(at="a"))

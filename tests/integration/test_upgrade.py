@@ -1,4 +1,4 @@
-"""What docs/upgrade.md says about upgrades of ringcast and of an application."""
+"""Checks the claims of docs/upgrade.md about upgrading ringcast and an application."""
 
 import subprocess
 import sys
@@ -27,7 +27,9 @@ def test_upgrade_and_rollback_fail_no_call_and_lose_no_write(tmp_path: Path) -> 
         ([1, "timeout", 3], [(1, 2)], []),
     ],
 )
-def test_audit(values: list[int | str], outages: list[tuple[float, float]], problems: list[str]) -> None:
+def test_the_audit_finds_lost_and_repeated_writes(
+    values: list[int | str], outages: list[tuple[float, float]], problems: list[str]
+) -> None:
     assert audit([Call(0, at, at + 0.5, value) for at, value in enumerate(values)], outages) == problems
 
 
@@ -100,7 +102,7 @@ asyncio.run(new() if IS_NEW else old())
 
 
 @pytest.mark.slow
-def test_what_old_code_makes_of_new_calls_and_new_state(tmp_path: Path) -> None:
+def test_old_code_meets_new_calls_and_new_state(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(APPLICATION)
     printed = subprocess.check_output([sys.executable, "shop.py", "old"], cwd=tmp_path, text=True, timeout=120)
     calls = ["old", "WrongArguments", "Unreachable"]

@@ -59,7 +59,7 @@ def survivor(path: Path) -> str:
     return archive.node_id
 
 
-async def test_a_lone_survivor_is_shown_with_those_whom_it_misses_and_starts_over_when_told(tmp_path: Path) -> None:
+async def test_a_lone_survivor_names_the_missing_voters_and_can_be_dissolved(tmp_path: Path) -> None:
     node_id = survivor(tmp_path)
     async with waiting(data_dir=tmp_path) as (node, inquiry, start):
         status = await inquiry.first()

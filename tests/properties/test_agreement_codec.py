@@ -56,7 +56,7 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 @pytest.mark.parametrize("kind", AGREEMENT_KINDS)
 @settings(max_examples=30)
 @given(data=st.data())
-def test_what_is_sent_arrives(kind: type[Any], data: st.DataObject) -> None:
+def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
     fields = kind.__dataclass_fields__.values()
     message = kind(*(data.draw(parts[field.type]) for field in fields))
     envelope = Envelope(Claim("me", "me:1", 3), message)
@@ -82,7 +82,7 @@ def test_parts_that_do_not_fit_are_refused() -> None:
 
 
 @pytest.mark.parametrize("held", ["text", b"\0" * 129], ids=["no bytes", "too many partitions"])
-def test_what_is_no_set_of_partitions_is_refused(held: object) -> None:
+def test_an_invalid_partition_set_is_refused(held: object) -> None:
     lineage, number, seq, _ = pack_agreement(Drained("l", 1, 2, 1 << 1023))
     with pytest.raises(ValueError, match="set of partitions"):
         unpack_agreement(Drained, [lineage, number, seq, held])

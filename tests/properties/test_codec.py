@@ -109,7 +109,7 @@ relaxed = settings(max_examples=150, suppress_health_check=[HealthCheck.too_slow
 
 @relaxed
 @given(values)
-def test_every_way_keeps_type_and_value(value: Any) -> None:
+def test_every_codec_path_keeps_type_and_value(value: Any) -> None:
     codec = make_codec()
     assert same(codec.unpack(codec.pack(value)), value)
     assert same(codec.copy(value), value)

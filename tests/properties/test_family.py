@@ -84,7 +84,7 @@ class Erlang:
 
 
 class Documented(RuleBasedStateMachine):
-    """Every order is carried out before anything else happens."""
+    """Executes each directive before the next event."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -217,7 +217,7 @@ class Documented(RuleBasedStateMachine):
 
 
 class Interleaved(RuleBasedStateMachine):
-    """Orders are answered late, and more goes wrong meanwhile."""
+    """Completes directives late, with further failures in between."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -231,20 +231,20 @@ class Interleaved(RuleBasedStateMachine):
         self.family = Children(self.strategy, random.Random(0))
         self.state: dict[Hashable, str] = {}
         self.went: dict[Hashable, str] = {}
-        """How each has gone down last, in the words of reports."""
+        """The reported reason of each child's last exit."""
         self.found: set[Hashable] = set()
-        """Whom the last supervisor has left, until this one has declared them."""
+        """The children left by the previous supervisor, until the new one declares them."""
         self.unasked: list[Hashable] = []
-        """Those of them that have not said yet how they are."""
+        """The children in `found` that have not reported their state yet."""
         self.stopping: Stop | None = None
         self.escalated = False
         self.closed = 0
         self.closing = ""
         self.ready = 0
         self.turn: Hashable | None = None
-        """Who was started in its turn, and is not up yet: the next one waits for it."""
+        """The child that is starting, for which the next child waits."""
         self.joining: set[Hashable] = set()
-        """Who was spawned at run time, and starts besides the others' turns."""
+        """The children spawned at run time, which start out of turn."""
         declared: list[tuple[Hashable, Restart]] = [(self.fresh(), restart) for restart in restarts]
         self.restarts = dict(declared)
         self.state = dict.fromkeys(self.restarts, "down")
@@ -255,7 +255,7 @@ class Interleaved(RuleBasedStateMachine):
         return self.number
 
     def take(self, directives: list[Directive]) -> None:
-        """Note what was ordered, and check that it could be."""
+        """Record directives, and check that each is valid."""
         assert not (self.family.is_listening and directives)
         for directive in directives:
             match directive:
@@ -378,7 +378,7 @@ class Interleaved(RuleBasedStateMachine):
     @precondition(lambda self: self.family.is_listening and self.unasked)
     @rule(place=places, is_late=st.booleans())
     def says_how_it_is(self, place: int, is_late: bool) -> None:
-        """A child's node says how it is; a start that the last supervisor has ordered is void, or is through."""
+        """A child's node reports its state. A start by the previous supervisor has either finished or been dropped."""
         child = self.unasked.pop(place % len(self.unasked))
         if child not in self.state:
             return
@@ -422,7 +422,7 @@ class Interleaved(RuleBasedStateMachine):
     @precondition(lambda self: self.closing != "final")
     @rule(is_final=st.booleans())
     def closes(self, is_final: bool) -> None:
-        """The supervisor goes; it may be told so again, for good, before its children have stopped."""
+        """The supervisor stops. A final stop may follow before its children have stopped."""
         self.closing = "final" if is_final else "kept"
         self.closed = 0
         self.take(self.family.close(is_final=is_final))
@@ -443,14 +443,14 @@ class Interleaved(RuleBasedStateMachine):
     @precondition(lambda self: not self.escalated and not self.closing)
     @rule()
     def all_goes_well(self) -> None:
-        """Whatever went on: when nothing more goes wrong, all are up."""
+        """Once failures end, all children come up."""
         while self.family.is_listening:
             if self.unasked:
                 self.says_how_it_is(0, True)
             else:
                 self.declares_what_it_has_found()
         if self.escalated:
-            return  # what it has found was one failure too many
+            return  # the inherited failures exceeded the restart limit
         for _ in range(100):
             starting = [child for child, state in self.state.items() if state == "starting"]
             if self.stopping is not None:

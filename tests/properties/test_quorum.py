@@ -16,7 +16,7 @@ def view_of(size: int) -> View:
 
 
 def drawn(data: st.DataObject, view: View) -> tuple[set[Identity], set[Identity]]:
-    """Return who answers, some of them restarted, and who is proven dead."""
+    """Return the voters that answer, some of them restarted, and those proven dead."""
     runs = [voter.identity for voter in voters_of(view)]
     answers: set[Identity] = set()
     for node_id, incarnation in runs:

@@ -17,12 +17,12 @@ FIVE = ("a", "b", "c", "d", "e")
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 2**32))
-def test_nothing_is_lost_twice_alive_or_back_from_its_end(seed: int) -> None:
+def test_no_actor_is_lost_duplicated_or_revived(seed: int) -> None:
     tell_a_story(seed)
 
 
 def tell_a_story(seed: int) -> None:
-    """Run what a seed makes up, and check it. Whatever words are lost, at most two members are lost at a time."""
+    """Run and check one seed's scenario. Any message may be lost, but at most two members at a time."""
     rng = random.Random(seed)
     loss = rng.choice([0.0, 0.15, 0.3])
     world = World(FIVE, rng, loss)
@@ -44,8 +44,8 @@ def tell_a_story(seed: int) -> None:
                 ended.add(row_id)
             alive.discard(row_id)
         elif step == "lose" and len(members) >= 4:
-            world.calm()  # no loss is survived that comes before the copies of the last are made
-            for _ in range(rng.randint(0, 3)):  # but what is on its way may be cut off anywhere
+            world.calm()  # replication must finish between two losses
+            for _ in range(rng.randint(0, 3)):  # but new operations may be interrupted at any point
                 fresh += 1
                 world.ask(("t:A", f"/{fresh}"), "claim", a_row(f"/{fresh}"))
             world.settle(rng.randint(0, 3))

@@ -58,7 +58,7 @@ GOSSIP_KEYS = [(b"test", bytes(range(32)))]
 CLASS = "Actor"
 
 TURNS_MAX = 3
-"""So many activations begin where partitions open; they end when their partition is given away."""
+"""The most activations started when partitions open. They end when their partition moves."""
 
 FSYNC = 0.002
 
@@ -76,7 +76,7 @@ def shares_of(view: View, node_id: str) -> dict[str, int]:
 
 @dataclass
 class Disk:
-    """What a machine finds again: its key, and its record as a voter."""
+    """The data that survives a restart: the key and the voter record."""
 
     key: bytes
     record: Record | None = None
@@ -84,13 +84,13 @@ class Disk:
 
 @dataclass
 class Host:
-    """A node's place in the network: its core, and all that it told its application.
+    """A simulated node: its state machine, and the events that it has reported.
 
     Attributes:
-        run: As whom it takes part, by what it was told to do so far.
-        dialled: By name: which run answers at the connection to it that this host holds, and in which process.
-        lease_until: Until when this node may act.
-        writes: Records on their way to the disk, with what waits for them.
+        run: The node's current identity, according to its effects.
+        dialled: The run and process at the other end of each outgoing connection, by host name.
+        lease_until: When the lease ends.
+        writes: Pending records, with the messages that wait for them.
     """
 
     name: str
@@ -254,7 +254,7 @@ class Network:
         return [host for host in self.hosts.values() if not host.is_down]
 
     def serving(self) -> list[str]:
-        """Return whose lease runs."""
+        """Return the hosts that have a lease."""
         return sorted(host.name for host in self.up() if host.lease_until > self.now)
 
     def is_one(self) -> bool:
@@ -269,7 +269,7 @@ class Network:
         )
 
     def is_whole(self) -> bool:
-        """Whether they are one, and every partition is open under somebody's lease."""
+        """Return whether the hosts share one view, and every partition is open under a lease."""
         if not self.is_one() or len(self.serving()) < len(self.up()):
             return False
         is_open = 0
@@ -350,7 +350,7 @@ class Network:
         assert known == view.members
 
     def _check_owners(self, host: Host) -> None:
-        """What this host holds nobody else of its lineage may hold under a lease, in whatever view."""
+        """Check that no other host of the lineage holds this host's partitions under a lease, in any view."""
         view = host.participant.view
         if view is None or host.lease_until <= self.now:
             return
@@ -363,7 +363,7 @@ class Network:
             assert not both, f"{host.name} and {other.name} both hold {sorted(bits_of(both))[:5]} at {self.now}"
 
     def _end_turns(self, host: Host) -> None:
-        """What runs in partitions that are given away ends in its own time."""
+        """Schedule the end of the turns in partitions that move away."""
         for partition in [p for p in host.turns if host.share.draining >> p & 1]:
             host.turns.remove(partition)
             self._later(partial(self._end_turn, host, partition, host.participant.me), self.rng.uniform(0.0, 0.5))
@@ -429,7 +429,7 @@ class Network:
         self._wake(target)
 
     def _answered(self, host: Host, peer: Host, who: Identity) -> None:
-        """Somebody speaks over the connection that this host has dialled to it."""
+        """Handle a peer's message on a connection that this host has dialled."""
         held = host.dialled.get(peer.name)
         if held is not None and held[0] == who:
             return
@@ -472,7 +472,7 @@ class Network:
     # Time
 
     def _do(self, host: Host, happen: Callable[[], None]) -> None:
-        """Let something happen to the process now, or when it goes on."""
+        """Run an action in the process now or, if it is paused, when it resumes."""
         if host.is_paused:
             self._later(partial(self._do, host, happen), 0.05)
         elif not host.is_down:
@@ -589,7 +589,7 @@ def test_a_silent_machine_is_lost_within_five_seconds(seed: int, size: int, data
 
 @bounded
 @given(seed=seeds)
-def test_of_two_the_one_left_by_a_silent_machine_waits_until_its_address_refuses(seed: int) -> None:
+def test_the_survivor_of_two_waits_until_the_silent_address_refuses_connections(seed: int) -> None:
     network = cluster(seed, 2)
     network.refuses = False
     network.kill("1")
@@ -622,7 +622,7 @@ def test_a_leave_hands_over_and_is_not_a_loss(seed: int, size: int, has_disk: bo
 @pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.integers(2, 5), data=st.data())
-def test_who_comes_back_with_its_record_is_a_member_within_three_seconds(
+def test_a_node_restarted_with_its_record_rejoins_within_three_seconds(
     seed: int, size: int, data: st.DataObject
 ) -> None:
     network = cluster(seed, size, has_disk=True)
@@ -711,7 +711,7 @@ def test_the_smaller_side_of_a_partition_stops_and_comes_back_anew(
 @pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.sampled_from([2, 4, 6]))
-def test_two_halves_of_one_size_both_stop_and_go_on_in_the_same_view(seed: int, size: int) -> None:
+def test_two_halves_of_one_size_both_stop_and_continue_in_the_same_view(seed: int, size: int) -> None:
     network = cluster(seed, size)
     view = network.hosts["0"].participant.view
     network.cut = lambda one, other: (int(one) % 2) != (int(other) % 2)
@@ -776,7 +776,7 @@ def test_a_process_that_was_stopped_comes_back_as_a_new_incarnation(
 
 @bounded
 @given(seed=seeds, seconds=st.floats(3.0, 9.0))
-def test_of_two_the_stopped_one_goes_on_as_if_nothing_had_been(seed: int, seconds: float) -> None:
+def test_a_paused_node_of_two_resumes_unchanged(seed: int, seconds: float) -> None:
     network = cluster(seed, 2)
     view = network.hosts["0"].participant.view
     network.pause("1", seconds)
@@ -826,7 +826,7 @@ NOBODY_LEFT = [
 @settings(bounded, max_examples=30)
 @given(seed=seeds, size=st.integers(1, 5), has_disk=st.booleans(), schedule=faults)
 @example(seed=428, size=3, has_disk=False, schedule=NOBODY_LEFT)
-def test_whatever_happens_it_ends_in_one_cluster(
+def test_any_faults_end_in_one_cluster(
     seed: int, size: int, has_disk: bool, schedule: list[tuple[str, int, float]]
 ) -> None:
     network = cluster(seed, size, has_disk=has_disk)
@@ -869,7 +869,7 @@ def test_whatever_happens_it_ends_in_one_cluster(
     if network.run(limit, network.is_whole) == limit:
         network.dissolve_the_hopeless()
         assert network.run(limit, network.is_whole) < limit
-    # What was suspected before the heal may still run its course.
+    # Suspicions from before the heal may still expire.
     network.run(10.0)
     assert network.run(limit, network.is_whole) < limit
     network.run(2.0)

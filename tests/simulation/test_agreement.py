@@ -43,7 +43,7 @@ def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
         raise
 
 
-def test_the_same_seed_tells_the_same_story_in_another_process() -> None:
+def test_a_seed_gives_the_same_trace_in_another_process() -> None:
     code = (
         "from tests.simulation.core_stories import run_story\nfor seed in range(3): print(run_story(seed).world.trace)"
     )
@@ -58,26 +58,26 @@ REGRESSIONS = (22, 53, 570, 700, 791, 794, 912, 2568, 2678, 3664, 3887, 4143, 54
 
 
 @pytest.mark.parametrize("seed", REGRESSIONS)
-def test_a_story_that_failed_once_ends_well(seed: int) -> None:
+def test_regression_seeds_pass(seed: int) -> None:
     run_story(seed)
 
 
-def test_every_planted_mistake_is_looked_for() -> None:
+def test_every_planted_bug_is_looked_for() -> None:
     assert FOUND_BY.keys() | SCHEDULES.keys() == PLANTED.keys()
 
 
 @pytest.mark.parametrize("name", FOUND_BY)
-def test_a_planted_mistake_is_found_by_chance(name: str) -> None:
+def test_a_planted_bug_is_found_by_chance(name: str) -> None:
     with planted(name), pytest.raises((Violation, Stuck)):
         run_story(FOUND_BY[name])
 
 
 @pytest.mark.parametrize("name", SCHEDULES)
-def test_a_planted_mistake_is_found_by_its_schedule(name: str) -> None:
+def test_a_planted_bug_is_found_by_its_schedule(name: str) -> None:
     with planted(name), pytest.raises((Violation, Stuck)):
         SCHEDULES[name]()
 
 
 @pytest.mark.parametrize("name", SCHEDULES)
-def test_a_schedule_ends_well_without_the_mistake(name: str) -> None:
+def test_a_schedule_ends_well_without_the_bug(name: str) -> None:
     SCHEDULES[name]()

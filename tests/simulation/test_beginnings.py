@@ -16,7 +16,7 @@ from ringcast.testing import Cluster, Quality, cluster, simulated
 
 
 def agreement_of(c: Cluster, number: int) -> Agreement:
-    """Return a node's part in agreeing, to look at."""
+    """Return a node's `Agreement`."""
     driver = c.node(number).node._membership._driver
     assert driver is not None
     participant = driver._participant
@@ -25,7 +25,7 @@ def agreement_of(c: Cluster, number: int) -> Agreement:
 
 
 @simulated
-async def test_who_applies_to_a_lineage_that_all_have_left_looks_for_another_one_at_once() -> None:
+async def test_an_applicant_to_an_abandoned_lineage_looks_for_another_at_once() -> None:
     """Two of three are killed, with their votes; one of them is started again before the third gives up."""
     async with cluster(3) as c:
         lost = c.node(0).node.view.lineage
@@ -43,12 +43,11 @@ async def test_who_applies_to_a_lineage_that_all_have_left_looks_for_another_one
 
 @simulated
 async def test_the_death_of_a_newcomer_is_proved_from_its_first_moment_as_a_member() -> None:
-    """By the one voter that is left."""
+    """The only remaining voter must prove the death."""
     async with cluster(2) as c:
         c.sim.network.quality = Quality(delay=0.002)
         took = [await of_a_killed_newcomer(c, age) for age in (0.0, 0.001, 0.003, 0.01)]
-        # A word of it that was under way may arrive after its end: then only a lease's silence and a second refusal
-        # prove anything.
+        # A message in flight may arrive after the death. The proof then needs a lease of silence and a second refusal.
         assert max(took) < 2 * LOCAL.lease + 0.5
         assert min(took) < 0.5
 
@@ -67,7 +66,7 @@ async def of_a_killed_newcomer(c: Cluster, age: float) -> float:
 
 @simulated
 async def test_a_newcomer_dials_the_members_one_after_the_other_and_none_of_them_dials_it() -> None:
-    """All of them have something for one another in the moment in which it is let in."""
+    """When a node joins, it and all members have messages for each other at the same moment."""
     dials: list[tuple[float, str, str]] = []
     async with cluster(4) as c:
         c.sim.network.quality = Quality(delay=0.002)

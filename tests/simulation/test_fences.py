@@ -38,7 +38,7 @@ async def test_a_node_whose_membership_has_failed_does_not_wait_for_its_turns() 
 
 
 @simulated
-async def test_a_spawn_that_waits_for_a_keeper_ends_with_its_node() -> None:
+async def test_a_spawn_that_waits_for_a_replica_ends_with_its_node() -> None:
     async with cluster(3, config=NodeConfig(ask_timeout=60.0, drain_timeout=1.0)) as c:
         await c.partition([0], [1, 2])
         waiting = [asyncio.ensure_future(c.node(0).spawn(props(Abacus), name=f"of {n}")) for n in range(6)]

@@ -10,7 +10,7 @@ from tests.simulation.schedules import recover, settled
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
-def test_whoever_comes_back_with_another_address_is_found(seed: int) -> None:
+def test_members_that_restart_with_other_addresses_are_found(seed: int) -> None:
     try:
         run_story(seed)
     except AssertionError as error:
@@ -37,7 +37,7 @@ def test_all_come_back_at_once_with_other_addresses_and_are_the_same_cluster(siz
     assert {machine.process.core.lineage for machine in world.up() if machine.process is not None} == {lineage}
 
 
-def test_a_majority_that_has_moved_goes_on_without_who_never_comes_back() -> None:
+def test_a_moved_majority_continues_without_the_missing_members() -> None:
     world = settled(5, 1, has_disk=True)
     for name in "01234":
         world.kill(name)
@@ -49,7 +49,7 @@ def test_a_majority_that_has_moved_goes_on_without_who_never_comes_back() -> Non
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_members_whose_disks_are_full_go_on_and_a_newcomer_joins_when_there_is_room(size: int) -> None:
+def test_members_whose_disks_are_full_continue_and_a_newcomer_joins_when_there_is_room(size: int) -> None:
     world = settled(size, 1, has_disk=True)
     names = sorted(world.machines)
     for name in names:

@@ -30,23 +30,23 @@ COUNT = int(os.environ.get("SEEDS", "10"))
 STORY = os.environ.get("STORY", "usual")
 
 FOUND = [
-    # SWIM's words to a node that was at this node's own address before it ended the membership.
+    # SWIM messages to an earlier node at this node's own address ended the membership.
     ("brief", 6),
-    # A connection to a run of a node that is over, and that nobody has closed, took a call.
+    # A call was sent on an unclosed connection to an ended run.
     ("brief", 45),
     # A link waited for TCP to try again, long after the network was whole.
     ("minute", 13),
     ("minute", 44),
     # An activation had the epoch of a view that its loop did not follow yet.
     ("minute", 40),
-    # A node that was just let in knew no view, and refused what came by it.
+    # A node that had just joined had no view yet, and refused messages routed by that view.
     ("planned", 1028),
-    # An answer to who had asked through another node was dropped, for there was no connection yet.
+    # The reply to a forwarded ask was dropped, because there was no connection to the caller yet.
     ("planned", 1038),
     ("planned", 1078),
-    # A dial that was given up while its connection came up left a future whose error nobody took.
+    # A dial that was abandoned while connecting left a future whose error was never retrieved.
     ("crashes", 1275),
-    # The register of a node that had been told to leave while it joined went on asking others, without a time limit.
+    # The registry of a node that left while joining kept sending requests without a timeout.
     ("minute", 70170),
     ("minute", 80470),
     # Children whose supervisor was lost before it had started them were never started.
@@ -58,7 +58,7 @@ FOUND = [
     ("trees", 27),
     # A node that had just begun to leave made a spawn fail.
     ("trees", 74),
-    # A node that leaves said so to a new leader, of an actor that it still had.
+    # A leaving node reported its leave to a new leader, for an actor that it still ran.
     ("trees", 1023),
 ]
 
@@ -77,25 +77,25 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_nodes(seed: int) -> None:
+def test_real_nodes_keep_the_invariants_for_each_seed(seed: int) -> None:
     run_story(story_of(seed) if STORY == "usual" else STORY, seed)
 
 
 @pytest.mark.parametrize(
     "story", [name if name == "brief" else pytest.param(name, marks=pytest.mark.slow) for name in STORIES]
 )
-def test_each_story(story: str) -> None:
+def test_each_story_passes(story: str) -> None:
     run_story(story, 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("story", "seed"), FOUND)
-def test_what_was_found_once(story: str, seed: int) -> None:
+def test_regression_seeds_pass(story: str, seed: int) -> None:
     run_story(story, seed)
 
 
 def is_found(told: Callable[[int], object]) -> bool:
-    """Whether one of the first seeds ends in an objection."""
+    """Return whether one of the first seeds fails a check."""
     for seed in range(TRIES):
         try:
             told(seed)
@@ -104,33 +104,33 @@ def is_found(told: Callable[[int], object]) -> bool:
     return False
 
 
-def test_every_planted_mistake_is_looked_for() -> None:
+def test_every_planted_bug_is_looked_for() -> None:
     assert BY_STORIES.keys() | SCHEDULES.keys() == PLANTED.keys()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BY_STORIES)
-def test_a_planted_mistake_is_found_by_a_story(name: str) -> None:
+def test_a_planted_bug_is_found_by_a_story(name: str) -> None:
     with planted(name):
         assert is_found(lambda seed: run_story(BY_STORIES[name], seed))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCHEDULES)
-def test_a_planted_mistake_is_found_by_its_schedule(name: str) -> None:
+def test_a_planted_bug_is_found_by_its_schedule(name: str) -> None:
     with planted(name):
         assert is_found(lambda seed: Simulation(seed).run(SCHEDULES[name]))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCHEDULES)
-def test_a_schedule_ends_well_without_the_mistake(name: str) -> None:
+def test_a_schedule_ends_well_without_the_bug(name: str) -> None:
     Simulation(0).run(SCHEDULES[name])
 
 
 @pytest.mark.slow
 def test_equal_seeds_are_equal_in_every_process() -> None:
-    """In processes that have imported the same: messages are numbered as their classes are defined."""
+    """The processes import the same modules, because messages are numbered in the order of definition."""
     program = (
         "from tests.simulation.run import run_story; print(*(run_story('brief', seed).digest() for seed in range(3)))"
     )
@@ -164,7 +164,7 @@ def test_a_cluster_with_tls_and_the_local_profile() -> None:
     Simulation(1, tls=True, profile=LOCAL).run(story)
 
 
-def test_one_view_per_number_objects() -> None:
+def test_the_checker_detects_two_views_with_one_number() -> None:
     checker = OneViewPerNumber()
 
     async def story(sim: Simulation) -> None:

@@ -25,20 +25,20 @@ FAULTS = {
     "heal": 2.0,
     "lose": 2.0,
 }
-"""What may happen, and for how many seconds at most it goes on before the next thing does."""
+"""The faults, each with the maximum seconds until the next fault."""
 
-story: Any = test_swim_cluster.test_whatever_happens_it_ends_in_one_cluster
+story: Any = test_swim_cluster.test_any_faults_end_in_one_cluster
 
 
 def schedule_of(rng: random.Random) -> list[tuple[str, int, float]]:
-    """Return up to twenty faults: what, to whom, and the seconds until the next."""
+    """Return up to twenty faults: the kind, the target, and the seconds until the next."""
     kinds = [rng.choice(sorted(FAULTS)) for _ in range(rng.randrange(21))]
     choices = {"cut": 32, "one-way": 32}
     return [(kind, rng.randrange(choices.get(kind, 6)), rng.uniform(0, FAULTS[kind])) for kind in kinds]
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_whatever_happens_it_ends_in_one_cluster(seed: int) -> None:
+def test_any_faults_end_in_one_cluster(seed: int) -> None:
     rng = random.Random(seed)
     size, has_disk, schedule = rng.randint(1, 5), rng.random() < 0.5, schedule_of(rng)
     try:

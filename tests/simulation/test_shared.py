@@ -31,7 +31,7 @@ def on_nodes(seed: int) -> None:
 
 @pytest.mark.parametrize("count", [20, pytest.param(300, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("run_story", [run_locks, run_limiters])
-def test_the_cores(run_story: Callable[[int], None], count: int) -> None:
+def test_lock_and_limiter_rules_survive_faults(run_story: Callable[[int], None], count: int) -> None:
     run_seeds(run_story, count)
 
 
@@ -50,7 +50,7 @@ def test_fences_keep_growing_when_the_count_of_a_claim_runs_out(monkeypatch: pyt
 
 
 @pytest.mark.slow
-def test_real_nodes() -> None:
+def test_shared_objects_survive_faults_on_real_nodes() -> None:
     run_seeds(on_nodes, 4)
 
 

@@ -15,8 +15,8 @@ LONGEST = 4.5
 
 @pytest.mark.slow
 @simulated
-async def test_who_was_silent_itself_does_not_hold_up_the_finding_of_others() -> None:
-    """It had missed the answers of all others, and took itself for the one in trouble long after it was back."""
+async def test_a_once_isolated_node_does_not_delay_failure_detection() -> None:
+    """A node that was isolated must not keep the poor local health that slows its probes."""
     async with cluster(5, config=NodeConfig(profile="lan")) as c:
         for number in range(8):
             victim = number % 5

@@ -89,7 +89,7 @@ def test_after_a_silent_loss_the_others_serve_everything_soon(size: int, seed: i
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_of_two_the_one_that_is_left_in_silence_stops_until_the_other_answers(seed: int) -> None:
+def test_the_survivor_of_two_stops_until_the_silent_machine_answers(seed: int) -> None:
     world = cluster(2, seed)
     world.silence("1")
     world.run(LAN.lease + 0.1)
@@ -115,7 +115,7 @@ def test_a_short_stop_changes_nothing_and_a_long_one_is_survived(seed: int) -> N
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("size", [3, 4, 5])
-def test_a_firewall_that_refuses_for_a_live_member_is_found_out(size: int, seed: int) -> None:
+def test_a_firewall_that_refuses_for_a_live_member_is_detected(size: int, seed: int) -> None:
     world = cluster(size, seed)
     before = numbers(world)
     world.reject("0", "2")
@@ -155,7 +155,7 @@ def test_a_minority_stops_within_its_lease_and_joins_again_by_itself(seed: int) 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_that_were_parted_go_on_in_the_same_view(seed: int) -> None:
+def test_two_that_were_parted_continue_in_the_same_view(seed: int) -> None:
     world = cluster(2, seed)
     before = numbers(world)
     world.cut(["1"])
@@ -169,7 +169,7 @@ def test_two_that_were_parted_go_on_in_the_same_view(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_all_that_are_started_again_with_their_records_go_on_with_their_lineage(size: int, seed: int) -> None:
+def test_nodes_restarted_with_their_records_resume_their_lineage(size: int, seed: int) -> None:
     world = cluster(size, seed, has_disk=True)
     process = world.machines["0"].process
     assert process is not None
@@ -202,7 +202,7 @@ def test_two_lineages_that_meet_are_one_soon(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_it_grows_to_five_and_back_without_a_pause_of_everything(seed: int) -> None:
+def test_a_cluster_grows_to_five_and_shrinks_without_a_full_pause(seed: int) -> None:
     world = cluster(1, seed)
     for i in range(1, 5):
         world.add(str(i))

@@ -9,7 +9,7 @@ from tests.simulation.twin_stories import Twins, run_story
 
 
 @pytest.mark.parametrize("seed", [*range(16), 23, 30, 39, 95, 163, 254])
-def test_of_two_with_one_id_one_ends_and_the_others_are_one_cluster(seed: int) -> None:
+def test_one_of_two_duplicates_stops_and_the_rest_form_one_cluster(seed: int) -> None:
     try:
         run_story(seed)
     except AssertionError as error:
@@ -18,7 +18,7 @@ def test_of_two_with_one_id_one_ends_and_the_others_are_one_cluster(seed: int) -
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-def test_a_copy_that_is_started_later_does_not_disturb_the_member_that_it_is_of(has_key: bool) -> None:
+def test_a_later_copy_does_not_disturb_the_original_member(has_key: bool) -> None:
     network = Twins(1)
     names = ["0", "1", "2"]
     for name in names:
@@ -26,7 +26,7 @@ def test_a_copy_that_is_started_later_does_not_disturb_the_member_that_it_is_of(
     assert network.run(10.0, network.is_whole) < 10.0
     network.run(1.0)
     view = network.hosts["0"].participant.view
-    # It is shown the two others only, and has to find out about the third.
+    # The copy gets only the other two addresses, and has to discover the third.
     network.copy("2", "2c", ["0", "1"], has_key=has_key)
     assert network.run(15.0, lambda: bool(network.ended)) < 15.0
     assert network.ended.keys() == {"2c"}
@@ -35,7 +35,7 @@ def test_a_copy_that_is_started_later_does_not_disturb_the_member_that_it_is_of(
     assert all(host.fences == [] for host in network.up())
 
 
-def test_who_was_restarted_elsewhere_stays_and_the_process_that_wakes_up_ends() -> None:
+def test_a_node_restarted_elsewhere_stays_and_its_old_process_stops() -> None:
     network = Twins(1)
     names = ["0", "1", "2"]
     for name in names:
@@ -50,7 +50,7 @@ def test_who_was_restarted_elsewhere_stays_and_the_process_that_wakes_up_ends() 
     assert network.ended.keys() == {"2"}
 
 
-def test_a_member_is_heard_by_who_has_believed_a_copy_of_it_that_is_gone() -> None:
+def test_a_newcomer_that_met_a_dead_copy_still_joins_the_original() -> None:
     network = Twins(1)
     network.start("0", has_disk=True)
     assert network.run(10.0, network.is_whole) < 10.0
@@ -60,7 +60,7 @@ def test_a_member_is_heard_by_who_has_believed_a_copy_of_it_that_is_gone() -> No
     network.run(0.01)
     network.kill("0c")
     network.run(1.0)
-    # To the newcomer the copy is the later run, and what an earlier one says is past.
+    # The newcomer sees the copy as the later run, and so the original's messages as outdated.
     newcomer.participant.found(address_of("0"), network.now)
     assert network.run(10.0, network.is_whole) < 10.0
     network.run(10.0)

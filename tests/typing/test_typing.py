@@ -1,4 +1,4 @@
-"""What type checkers see of refs and verbs: one program that must pass, one that must fail line by line."""
+"""The types of refs and verbs: one program must pass the type checkers, and one must fail on each marked line."""
 
 from __future__ import annotations
 

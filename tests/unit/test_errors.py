@@ -65,6 +65,6 @@ def test_rebuilt_takes_any_fields() -> None:
     assert str(CallError("")) == " (maybe executed)"
 
 
-def test_the_standard_library_knows_them() -> None:
+def test_errors_subclass_their_standard_counterparts() -> None:
     assert issubclass(errors.CallTimeout, TimeoutError)
     assert issubclass(errors.NotAMessage, AttributeError)

@@ -19,7 +19,7 @@ def anyio_backend():
 
 @pytest.mark.{runner}
 @pytest.mark.parametrize("ringcast_options", [dict(labels=dict(zone=zone)) for zone in "ab"])
-async def test_each_begins_empty(ringcast_node, ringcast_options):
+async def test_each_test_begins_with_empty_state(ringcast_node, ringcast_options):
     assert await ringcast_node.ref(Tally, "t").add() == 1
     assert [dict(member.labels) for member in ringcast_node.members] == [ringcast_options["labels"]]
 """

@@ -44,11 +44,11 @@ def loaded() -> set[str]:
 
 
 @pytest.mark.parametrize("module", LATER)
-def test_what_takes_long_is_loaded_when_it_is_needed(module: str, loaded: set[str]) -> None:
+def test_slow_modules_are_imported_lazily(module: str, loaded: set[str]) -> None:
     assert module not in loaded, f"it is to be loaded {LATER[module]}; `python -X importtime` shows who does"
 
 
-def test_what_is_public_is_there(loaded: set[str]) -> None:
+def test_all_public_names_exist(loaded: set[str]) -> None:
     assert {"ringcast", "ringcast.runtime.node.node", "ringcast.runtime.clients.client"} <= loaded
 
 

@@ -193,7 +193,7 @@ async def test_partitions_pauses_and_one_way_cuts() -> None:
 
 
 @simulated
-async def test_what_a_killed_caller_waited_for_is_gone() -> None:
+async def test_a_killed_callers_pending_call_is_gone() -> None:
     async with cluster(2) as c:
         waiting = asyncio.create_task(c.node(0).ref(Cart, "ann").slow(100))
         await asyncio.sleep(1)
@@ -231,7 +231,7 @@ async def test_a_node_that_is_told_to_leave_before_it_has_joined() -> None:
         await c.settled()
 
 
-async def test_outside_of_a_simulation_it_says_what_to_do() -> None:
+async def test_use_outside_a_simulation_gives_advice() -> None:
     with pytest.raises(RuntimeError, match="simulated"):
         async with cluster(2):
             pass
@@ -255,7 +255,7 @@ def test_equal_seeds_are_equal_runs() -> None:
     assert told(1) != told(2)
 
 
-def test_waiting_for_what_cannot_happen_is_told() -> None:
+def test_a_stalled_simulation_raises() -> None:
     async def story() -> None:
         await asyncio.get_running_loop().create_future()
 
@@ -313,7 +313,7 @@ async def test_nodes_that_lose_their_power_come_back_with_their_records() -> Non
 
 
 @simulated
-async def test_of_two_nodes_one_may_be_killed_and_not_be_silent() -> None:
+async def test_two_nodes_survive_a_kill_but_not_a_silent_machine() -> None:
     async with cluster(2) as c:
         await c.kill(1)
         assert await c.settled() < 2

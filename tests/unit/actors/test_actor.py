@@ -79,7 +79,7 @@ def test_an_async_on_method_that_is_no_hook_is_refused() -> None:
         body(on_message=on_message)
 
 
-def test_an_async_generator_called_on_something_is_refused_too() -> None:
+def test_an_async_generator_with_an_on_prefix_is_refused() -> None:
     async def on_items(self: Any) -> AsyncGenerator[int, None]:
         yield 1
 
@@ -157,7 +157,7 @@ def test_a_mixin_that_is_no_actor_contributes_messages() -> None:
 
 
 @pytest.mark.parametrize("name", ["context"])
-def test_the_name_of_the_door_is_taken(name: str) -> None:
+def test_the_name_context_is_reserved(name: str) -> None:
     async def message(self: Any) -> None: ...
 
     with pytest.raises(TypeError, match="context"):
@@ -236,7 +236,7 @@ def test_defaults_are_those_of_the_contract() -> None:
 
 
 @pytest.mark.parametrize("make", [OneForOne, OneForAll, RestForOne])
-def test_strategies_refuse_numbers_without_sense(make: Any) -> None:
+def test_strategies_refuse_invalid_numbers(make: Any) -> None:
     for wrong in ({"max_restarts": -1}, {"max_restarts": "5"}, {"within": 0}, {"within": None}, {"backoff": 0.1}):
         with pytest.raises(TypeError, match=next(iter(wrong))):
             make(**wrong)
@@ -254,7 +254,7 @@ def test_strategies_refuse_numbers_without_sense(make: Any) -> None:
         {"jitter": -0.1},
     ],
 )
-def test_backoff_refuses_numbers_without_sense(wrong: dict[str, Any]) -> None:
+def test_backoff_refuses_invalid_numbers(wrong: dict[str, Any]) -> None:
     with pytest.raises(TypeError, match=next(iter(wrong))):
         Backoff(**wrong)
 
@@ -283,19 +283,19 @@ def test_handler_returns_the_function_itself() -> None:
 
 
 @pytest.mark.parametrize("timeout", [0, -1.0, True])
-def test_handler_refuses_a_timeout_that_is_none(timeout: Any) -> None:
+def test_handler_refuses_an_invalid_timeout(timeout: Any) -> None:
     with pytest.raises(TypeError, match="timeout"):
         handler(timeout=timeout)
 
 
-def test_handler_goes_on_functions() -> None:
+def test_handler_decorates_only_functions() -> None:
     with pytest.raises(TypeError, match="async def"):
         handler(read_only=True)(Actor)
     with pytest.raises(TypeError, match="async def"):
         handler()(3)  # type: ignore[type-var]
 
 
-def test_handler_refuses_options_that_it_has_not() -> None:
+def test_handler_refuses_unknown_options() -> None:
     with pytest.raises(TypeError, match="idempotent"):
         handler(idempotent=True)  # type: ignore[call-overload]
 

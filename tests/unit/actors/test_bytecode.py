@@ -132,7 +132,7 @@ def test_a_function_of_another_python_is_refused_with_both_versions_named(versio
 
 
 @pytest.mark.parametrize("version", OTHERS)
-def test_a_node_that_knows_no_stamps_refuses_it_too(version: str) -> None:
+def test_a_node_without_stamp_support_also_refuses_foreign_code(version: str) -> None:
     with pytest.raises(ImportError, match=rf"Python {version} has made.* this is Python {HERE}"):
         pickle.loads(PICKLES[version])
 
@@ -144,7 +144,7 @@ def test_a_function_of_another_python_is_refused_without_a_stamp(version: str) -
 
 
 @pytest.mark.skipif(HERE not in MADE, reason="nothing is kept that this version has made")
-def test_what_the_same_python_has_made_runs_with_a_stamp_and_without() -> None:
+def test_code_of_the_same_python_runs_with_and_without_a_stamp() -> None:
     for data in (PICKLES[HERE], _as_released(PICKLES[HERE])):
         assert _load(data)([1, 2, 3]) == 12
     assert pickle.loads(PICKLES[HERE])([1, 2, 3]) == 12, "a node that knows no stamps runs it, too"
@@ -159,7 +159,7 @@ def test_code_inside_another_pickle_is_found(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", OTHERS)
-def test_nothing_is_loaded_of_what_is_refused(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refused_pickle_is_not_partly_loaded(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     loaded: list[str] = []
     module = ModuleType("shop_of_another_python")
     module.touch = loaded.append  # type: ignore[attr-defined]
@@ -179,7 +179,7 @@ def test_a_class_by_value_of_another_python_is_refused(version: str) -> None:
         class_from_blob(f"m:Cart@{naming._digest(blob)}", blob)
 
 
-def test_what_holds_no_code_has_no_stamp() -> None:
+def test_a_pickle_without_code_has_no_stamp() -> None:
     class Colour(enum.Enum):
         RED = 1
 
@@ -191,7 +191,7 @@ def test_what_holds_no_code_has_no_stamp() -> None:
     assert unstamped(stamped(data)) == data
 
 
-def test_bytes_that_only_speak_of_code_pass() -> None:
+def test_bytes_that_only_mention_code_are_accepted() -> None:
     data = pickle.dumps(_Wrapped(b"a text about CodeType, and no pickle"))
     assert unstamped(data) == data
 

@@ -61,14 +61,14 @@ def test_the_base_itself_is_not_hosted() -> None:
 
 
 @pytest.mark.parametrize("state", [Full, FullModel, FullStruct, int | None, "Empty"])
-def test_a_state_has_to_begin(state: Any) -> None:
+def test_a_state_needs_an_initial_value(state: Any) -> None:
     with pytest.raises(TypeError, match=r"Bad: .*(def initial_state|named by a string)"):
 
         class Bad(DurableActor[state]):  # pyright: ignore[reportUnusedClass]
             pass
 
 
-def test_a_state_may_begin_as_the_actor_says() -> None:
+def test_an_actor_can_supply_its_initial_state() -> None:
     class Good(DurableActor[Full]):
         def initial_state(self) -> Full:
             return Full("new")
@@ -91,7 +91,7 @@ def test_a_class_without_a_state_is_refused() -> None:
             pass
 
 
-def test_a_turn_is_not_to_be_shared() -> None:
+def test_reentrant_handlers_are_refused() -> None:
     with pytest.raises(TypeError, match=r"Bad\.enter is reentrant"):
 
         class Bad(DurableActor[int]):  # pyright: ignore[reportUnusedClass]

@@ -122,7 +122,7 @@ def test_options_are_kept_and_static_methods_stay_closed_to_clients() -> None:
     ],
     ids=["cache", "context", "partial", "dispatch", "wrapt"],
 )
-def test_what_cannot_be_a_message_is_refused(value: object, reason: str) -> None:
+def test_unsupported_methods_are_refused(value: object, reason: str) -> None:
     with pytest.raises(TypeError, match=f"Broken.method .*{reason}"):
         type("Broken", (Actor,), {"method": value})
 

@@ -107,7 +107,7 @@ def test_a_handler_that_could_run_other_code_is_not_taken_for_one_that_moves_val
     assert message.only_computes is (name in MOVE | COMPUTE)
 
 
-def test_a_class_that_says_how_its_attributes_are_found_or_kept_has_none() -> None:
+def test_custom_attribute_access_disables_move_only_handlers() -> None:
     class Finding(Shelf):
         def __getattr__(self, name: str) -> int:
             return 1
@@ -124,7 +124,7 @@ def test_a_class_that_says_how_its_attributes_are_found_or_kept_has_none() -> No
         assert not any(message.only_moves for message in actor_type(cls).messages.values())
 
 
-def test_a_subclass_that_makes_a_property_of_an_attribute_is_looked_at_by_itself() -> None:
+def test_a_subclass_with_a_property_is_analysed_separately() -> None:
     class Guarded(Shelf):
         @property
         def _books(self) -> int:
@@ -149,7 +149,7 @@ def test_slots_are_plain_attributes() -> None:
     assert actor_type(Slotted).messages["books"].only_moves
 
 
-def test_what_is_no_coroutine_function_of_python_is_not() -> None:
+def test_only_python_coroutine_functions_can_be_move_only() -> None:
     def plain(self: object) -> int:
         return 1
 

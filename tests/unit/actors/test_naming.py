@@ -81,7 +81,7 @@ def test_a_class_goes_by_module_and_qualname() -> None:
     "name",
     ["", "os", "os:", ":x", "os:path", "os:nothing", "os:environ.copy", "nowhere.at.all:X", "os:X@0123"],
 )
-def test_what_is_no_class_is_not_found(name: str) -> None:
+def test_a_name_that_is_not_a_class_is_not_found(name: str) -> None:
     assert find_class(name) is None
     assert import_class(name) is None
 

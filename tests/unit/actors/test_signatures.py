@@ -51,7 +51,7 @@ def rules_of_314(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(signatures, "sys", SimpleNamespace(version_info=(3, 14)))
 
 
-def test_the_rule_is_in_force() -> None:
+def test_signature_evaluates_annotations_in_these_tests() -> None:
     def price(of: Decimal) -> None: ...
 
     if sys.version_info < (3, 14):

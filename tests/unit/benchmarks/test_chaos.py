@@ -1,4 +1,4 @@
-"""What is read off the asks and effects of a cluster under faults, and that it can go wrong."""
+"""The figures computed from asks and heartbeats, including the detection of violations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the guard of message costs says, and that it counts what it says it counts."""
+"""The counting of instructions, and the comparison with stored counts."""
 
 import sys
 
@@ -9,18 +9,18 @@ def kept(instructions: int, calls: int) -> dict[str, dict[str, int]]:
     return {"ask": {"instructions": instructions, "calls": calls}}
 
 
-def test_what_costs_the_same_or_less_passes() -> None:
+def test_equal_or_lower_counts_pass() -> None:
     assert compare(kept(1000, 50), kept(1000, 50)) == []
     assert compare(kept(900, 40), kept(1000, 50)) == []
     assert compare(kept(1022, 53), kept(1000, 50)) == []
 
 
-def test_what_is_dearer_is_named_with_how_much() -> None:
+def test_a_higher_count_is_reported_with_the_increase() -> None:
     assert compare(kept(1100, 50), kept(1000, 50)) == ["ask: 1100 instructions, +100 (+10.0%) over the stored count"]
     assert compare(kept(1000, 60), kept(1000, 50)) == ["ask: 60 calls, +10 (+20.0%) over the stored count"]
 
 
-def test_an_operation_that_nobody_keeps_does_not_pass() -> None:
+def test_an_operation_without_a_stored_count_fails() -> None:
     assert compare(kept(1, 1), {}) == ["ask: no count is stored"]
 
 

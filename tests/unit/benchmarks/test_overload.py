@@ -1,4 +1,4 @@
-"""What is read off an overloaded run."""
+"""The verdict on an overload run."""
 
 from collections import Counter
 
@@ -13,12 +13,12 @@ def outcome(**more: object) -> Outcome:
     return made
 
 
-def test_what_is_refused_in_words_and_answered_in_time_is_well() -> None:
+def test_explicit_refusals_and_timely_answers_meet_the_targets() -> None:
     assert outcome().unaccounted == 0
     assert missed(outcome(), best=100.0) == []
 
 
-def test_each_target_is_missed_by_its_name() -> None:
+def test_each_missed_target_is_named() -> None:
     assert missed(outcome(goodput=79.0), 100.0) == ["goodput"]
     assert missed(outcome(goodput=79.0, factor=2.0), 100.0) == [], "of the highest load only"
     assert missed(outcome(grown_mb={"caller": 129.0, "server": 0.0}), 100.0) == ["memory"]

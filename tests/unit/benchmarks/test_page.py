@@ -19,6 +19,6 @@ def test_a_section_is_replaced_and_the_others_stay(tmp_path: Path) -> None:
     assert text.endswith("<!-- end two -->\n")
 
 
-def test_a_page_that_is_not_there_is_begun(tmp_path: Path) -> None:
+def test_a_missing_page_is_created(tmp_path: Path) -> None:
     put(tmp_path / "bench.md", "one", "text", [])
     assert (tmp_path / "bench.md").read_text().startswith("# Benchmark results\n\n<!-- begin one -->\ntext\n")

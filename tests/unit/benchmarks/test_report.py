@@ -33,7 +33,7 @@ def test_cells_have_the_median_above_and_the_rest_below() -> None:
     ]
 
 
-def test_what_was_not_measured_is_a_dash_and_a_failure_is_said() -> None:
+def test_missing_measurements_show_a_dash_and_failures_show_their_reason() -> None:
     row = Row(BY_NAME["S1"], errors=["no"])
     assert cells(row)[2:] == [("-",), ("-",), ("-",), ("-",), ("-",), (">= 120,000", "<= 1,024 B"), ("failed",)]
 
@@ -67,7 +67,7 @@ def test_the_page_shows_a_result_of_every_row_against_todays_target() -> None:
         assert (met in {"yes", "no"}) == bool(work.aim), work.name
 
 
-def test_peers_stand_beside_with_how_many_times_ours_is_better() -> None:
+def test_peers_are_shown_with_their_ratio_to_ringcast() -> None:
     rate = [Measurement(count=100, seconds=1.0)]
     row = Row(BY_NAME["R2"], ours={"simple": rate, "general": rate}, peers={"erlang": [50.0], "casty": [200.0]})
     table, why = beside_peers([row], {"ray": "it has no environment"}).split("\n\n")

@@ -1,4 +1,4 @@
-"""What a row of the benchmarks says about numbers that are known."""
+"""The ratios and verdicts of benchmark rows, for known measurements."""
 
 import pytest
 
@@ -41,7 +41,7 @@ def test_erlang_is_a_target_where_it_was_measured() -> None:
     assert against([41.0]).met() is False
 
 
-def test_latency_is_met_from_above() -> None:
+def test_a_latency_target_is_an_upper_bound() -> None:
     def timed(p50_us: float) -> list[Measurement]:
         return [Measurement(1, 1.0, p50_us=p50_us)]
 
@@ -72,11 +72,11 @@ def test_small_asks_are_quick_beside_large_messages_that_move() -> None:
     assert beside(100, 0).met() is False
 
 
-def test_only_the_mixed_row_is_held_against_itself() -> None:
+def test_only_the_mixed_row_is_its_own_baseline() -> None:
     assert [work.name for work in WORKS if work.is_held_against_itself] == ["M1"]
 
 
-def test_tls_is_held_against_what_is_in_clear() -> None:
+def test_tls_rows_use_the_plaintext_rows_as_baseline() -> None:
     assert [work.name for work in WORKS if work.is_held_against_clear] == ["E1", "E1s", "E2", "E3", "E4"]
     row = Row(BY_NAME["E2"], limit=rated(100), ours={"simple": [], "general": rated(91)})
     assert row.met() is True

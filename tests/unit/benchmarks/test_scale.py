@@ -1,4 +1,4 @@
-"""What the simulated membership costs does not depend on how its nodes came together."""
+"""The simulated cost of membership does not depend on how the cluster was formed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ NODES = 9
 
 
 @pytest.mark.slow
-def test_nodes_that_are_put_into_a_view_cost_what_those_do_that_were_let_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_preplaced_nodes_cost_the_same_as_joined_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     let_in = simulated(NODES)
     monkeypatch.setattr(scale_members, "PLACED_FROM", 1)
     placed = simulated(NODES)

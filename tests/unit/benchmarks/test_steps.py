@@ -60,11 +60,11 @@ def test_rules_name_files_and_functions_that_exist() -> None:
         (place(Simple.echo), "turn"),
     ],
 )
-def test_lines_of_the_hot_path_are_of_their_steps(where: Place, step: str) -> None:
+def test_hot_path_lines_map_to_their_steps(where: Place, step: str) -> None:
     assert step_of((where,)) == step
 
 
-def test_the_innermost_place_that_a_rule_knows_decides() -> None:
+def test_the_innermost_matching_frame_decides_the_step() -> None:
     encoding = place(Codec._encode)
     assert step_of((encoding, place(Router.ask, "frame = pack("))) == "pack"
     assert step_of((encoding, place(Link.reply))) == "reply"

@@ -41,7 +41,7 @@ def test_split_and_join_are_inverse(text: str, parts: tuple[str, int]) -> None:
         "h\n:1",
     ],
 )
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_addresses_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"not of the form|longer than"):
         split_address(text)
 
@@ -60,7 +60,7 @@ def test_listen_says_which_ports_to_try(text: str, ports: range) -> None:
 
 
 @pytest.mark.parametrize("text", ["7400", "h:2-1", "h:0-9", "h:1-", "h:-2", "h:1-2-3", ":7400"])
-def test_what_cannot_be_listened_on_says_what_it_takes(text: str) -> None:
+def test_listen_errors_show_the_expected_form(text: str) -> None:
     with pytest.raises(ConfigError, match=r"takes 'host:port'.*'host:first-last'"):
         ListenOn.parse(text)
 
@@ -80,19 +80,19 @@ def test_preamble_names_a_channel_in_eight_bytes() -> None:
 
 
 @pytest.mark.parametrize("wrong", ["h:1", ["h"], [7], ["h:0"]])
-def test_seeds_say_what_they_take(wrong: list[str]) -> None:
+def test_seeds_validates_its_arguments(wrong: list[str]) -> None:
     with pytest.raises(ConfigError, match=r"Seeds takes a list of 'host:port'"):
         Seeds(wrong)
 
 
 @pytest.mark.parametrize(("name", "port"), [("", 1), ("h:1", 1), ("h", 0), ("h", 65536)])
-def test_dns_says_what_it_takes(name: str, port: int) -> None:
+def test_dns_validates_its_arguments(name: str, port: int) -> None:
     with pytest.raises(ConfigError, match="Dns takes"):
         Dns(name, port)
 
 
 @pytest.mark.parametrize("wrong", ["10.0.0.5", [], ["eth0"]])
-def test_zeroconf_says_what_it_takes(wrong: list[str]) -> None:
+def test_zeroconf_validates_its_arguments(wrong: list[str]) -> None:
     with pytest.raises(ConfigError, match=r"Zeroconf\(interfaces=...\) takes a list"):
         Zeroconf(wrong)
 
@@ -128,7 +128,7 @@ def test_an_address_is_read_as_people_write_it(text: str, parts: tuple[str, int 
 @pytest.mark.parametrize(
     "text", ["fd00::12", "[fd00::12]", "fd00::ab:7400", "fd00::12:74000", "a:b:1", "[::1", "me@h:1"]
 )
-def test_what_could_mean_two_things_is_no_address_to_dial(text: str) -> None:
+def test_ambiguous_addresses_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not of the form 'host:port'"):
         split_address(text)
     with pytest.raises(ConfigError):
@@ -137,6 +137,6 @@ def test_what_could_mean_two_things_is_no_address_to_dial(text: str) -> None:
         ListenOn.parse(text)
 
 
-def test_an_ipv6_address_that_may_have_a_port_is_told_how_to_say_so() -> None:
+def test_an_ambiguous_ipv6_address_gets_a_syntax_hint() -> None:
     with pytest.raises(ConfigError, match=r"'\[fd00::ab\]:7400'"):
         Seeds(["fd00::ab:7400"])

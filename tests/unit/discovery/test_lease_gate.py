@@ -9,7 +9,7 @@ import pytest
 from ringcast.discovery.lease_gate import NEVER, Gate, boot_time
 
 
-def test_it_is_open_as_long_as_the_lease_runs() -> None:
+def test_the_gate_is_open_while_the_lease_runs() -> None:
     gate = Gate()
     assert not gate.is_open
     assert gate.grant(boot_time() + 60)
@@ -22,7 +22,7 @@ def test_it_is_open_as_long_as_the_lease_runs() -> None:
     assert gate.grant(boot_time() + 60)
 
 
-def test_a_lease_of_the_next_run_waits_until_the_loop_has_passed() -> None:
+def test_a_new_runs_lease_waits_until_the_loop_acknowledges_the_fence() -> None:
     gate = Gate()
     gate.grant(boot_time() + 60)
     gate.shut()
@@ -33,7 +33,7 @@ def test_a_lease_of_the_next_run_waits_until_the_loop_has_passed() -> None:
     assert gate.is_open
 
 
-def test_as_often_as_it_was_shut_it_has_to_be_passed() -> None:
+def test_each_fence_must_be_acknowledged() -> None:
     gate = Gate()
     gate.shut()
     gate.shut()
@@ -48,6 +48,6 @@ def test_as_often_as_it_was_shut_it_has_to_be_passed() -> None:
     assert not gate.is_open
 
 
-def test_where_the_system_does_not_count_sleep_the_monotonic_clock_has_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_monotonic_clock_is_the_fallback_without_boot_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
     assert abs(boot_time() - time.monotonic()) < 0.1

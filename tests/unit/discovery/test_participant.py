@@ -100,7 +100,7 @@ def member(*others: Member) -> Bench:
 # Messages and their senders
 
 
-def test_what_only_a_connection_can_vouch_for_is_not_taken_from_a_datagram() -> None:
+def test_messages_that_need_a_connection_are_ignored_in_datagrams() -> None:
     bench = member(B)
     for message in (Decided(X, (view(6, B, C),)), Exchange(True), Drained(X, 5, 1, 0)):
         assert bench.hear(B, message, by_tcp=False) == []
@@ -163,7 +163,7 @@ def test_another_key_is_taken_for_a_later_run_only_when_the_one_before_is_not_th
 # Effects routed between the state machines
 
 
-def test_alone_it_founds_opens_all_and_has_a_lease() -> None:
+def test_a_single_node_founds_opens_all_partitions_and_has_a_lease() -> None:
     bench = Bench(is_alone=True)
     effects = bench.run(0)
     [install] = of(InstallView, effects)
@@ -211,7 +211,7 @@ def test_partitions_open_when_the_other_member_has_spoken() -> None:
     assert words(bench.run(5.0), Drained) == []
 
 
-def test_what_drains_is_told_when_it_has_emptied() -> None:
+def test_a_draining_partition_is_reported_when_empty() -> None:
     bench = member(B)
     bench.hear(B, Decided(X, (view(6, ME, replace(B, leaving=True)),)))
     bench.hear(B, Drained(X, 6, 1, 0))
@@ -224,7 +224,7 @@ def test_what_drains_is_told_when_it_has_emptied() -> None:
     assert bench.core.emptied(bench.now) == []
 
 
-def test_what_a_node_says_of_itself_it_asks_the_voters_to_put_into_the_next_view() -> None:
+def test_a_changed_record_is_proposed_for_the_next_view() -> None:
     bench = member(B, C)
     effects = [*bench.core.change(replace(ME, labels={"gpu": "1"}), NOW), *bench.run(0.1)]
     applied = [send.message for send in words(effects, Apply)]
@@ -233,7 +233,7 @@ def test_what_a_node_says_of_itself_it_asks_the_voters_to_put_into_the_next_view
     assert bench.core.me.labels == {"gpu": "1"}
 
 
-def test_a_suspect_of_the_view_is_told_and_others_are_not() -> None:
+def test_only_suspects_in_the_view_are_reported() -> None:
     bench = member(B, C)
     effects = bench.hear(B, Gossip(), claim(C, Status.SUSPECT), claim(D, Status.SUSPECT))
     assert of(Notify, effects) == [Notify(MemberSuspected(C))]
@@ -241,12 +241,12 @@ def test_a_suspect_of_the_view_is_told_and_others_are_not() -> None:
     assert of(Notify, bench.hear(B, Gossip(), later)) == []
 
 
-def test_before_there_is_a_view_nobody_is_told_of_suspects() -> None:
+def test_no_suspects_are_reported_before_the_first_view() -> None:
     bench = Bench()
     assert of(Notify, bench.hear(B, Gossip(), claim(C, Status.SUSPECT))) == []
 
 
-def test_where_somebody_died_or_was_left_out_is_dialled_again() -> None:
+def test_addresses_of_dead_and_removed_members_are_redialled() -> None:
     bench = member(B, C)
     bench.hear(B, Gossip(), claim(D))
     bench.hear(B, Gossip(), claim(D, Status.DEAD))
@@ -267,7 +267,7 @@ def test_every_member_is_watched_by_every_voter() -> None:
 # Closed connections and ended runs
 
 
-def test_a_connection_that_ends_and_an_address_that_refuses_are_asked_about_and_prove_a_death() -> None:
+def test_a_closed_connection_and_a_refused_dial_prove_a_death() -> None:
     bench = member(B, C)
     assert bench.core.connected(B.identity, "b:1", NOW) == []
     assert bench.core.connected(ME.identity, "m:1", NOW) == []
@@ -282,7 +282,7 @@ def test_a_connection_that_ends_and_an_address_that_refuses_are_asked_about_and_
     assert bench.core.stats()["proven_dead"] == 1
 
 
-def test_who_answers_in_its_place_is_as_good_as_a_refusal_and_a_word_is_not() -> None:
+def test_another_run_at_the_address_starts_a_proof_and_alive_cancels_it() -> None:
     bench = member(B, C)
     bench.core.connected(B.identity, "b:1", NOW)
     bench.core.ended(B.identity, NOW, by_peer=True)
@@ -292,7 +292,7 @@ def test_who_answers_in_its_place_is_as_good_as_a_refusal_and_a_word_is_not() ->
     assert bench.core.stats()["proven_dead"] == 0
 
 
-def test_of_a_later_run_of_itself_it_learns_that_its_own_is_over() -> None:
+def test_a_later_run_of_this_node_ends_the_current_run() -> None:
     bench = member(B)
     later = replace(claim(ME), incarnation=50)
     effects = bench.hear(B, Gossip(), later)
@@ -305,7 +305,7 @@ def test_of_a_later_run_of_itself_it_learns_that_its_own_is_over() -> None:
     assert bench.core.reshare(NOW) == []
 
 
-def test_a_fence_empties_all_shares_before_anything_else_is_said() -> None:
+def test_a_fence_empties_all_shares_before_anything_else_is_reported() -> None:
     bench = Bench(is_alone=True)
     bench.run(0)
     effects = bench.core.dissolve("for the test", NOW)
@@ -316,13 +316,13 @@ def test_a_fence_empties_all_shares_before_anything_else_is_said() -> None:
     assert bench.core.shares["Actor"].open == ALL
 
 
-def test_a_failure_to_send_is_its_own() -> None:
+def test_a_send_failure_worsens_local_health() -> None:
     bench = Bench()
     bench.core.send_failed()
     assert bench.core.stats()["health"] == 1
 
 
-def test_a_record_is_written_before_what_rests_on_it_is_said() -> None:
+def test_a_record_is_written_before_dependent_messages_are_sent() -> None:
     me = replace(ME, has_record=True)
     bench = Bench(me, Record(me.incarnation), is_alone=True)
     effects = bench.run(0)
@@ -341,7 +341,7 @@ def test_leaving_gives_the_lease_up_and_says_goodbye() -> None:
     assert goodbye.claims == (claim(ME, Status.LEFT),)
 
 
-def test_who_has_departed_departs_once() -> None:
+def test_a_node_departs_only_once() -> None:
     bench = Bench(is_alone=True)
     bench.run(0)
     assert of(Depart, bench.core.release(NOW)) == [Depart()]

@@ -42,7 +42,7 @@ def test_values_are_bound_to_the_new_logger_only() -> None:
     assert [log.get("peer") for log in logs] == ["b", None]
 
 
-def test_what_configures_is_called_at_once_where_structlog_is_loaded() -> None:
+def test_configuration_runs_at_once_if_structlog_is_loaded() -> None:
     called: list[str] = []
     before_first(lambda: called.append("now"))
     assert called == ["now"]
@@ -68,6 +68,6 @@ def test_an_application_may_still_configure_structlog_its_own_way() -> None:
 
 
 @pytest.mark.parametrize("loaded", ["", "import structlog; "])
-def test_a_level_that_is_none_is_refused_when_the_node_is_made(loaded: str) -> None:
+def test_an_invalid_level_is_refused_when_the_node_is_created(loaded: str) -> None:
     program = loaded + "from ringcast import Node\ntry:\n Node(tls=False)\nexcept Exception as error:\n print(error)"
     assert said(program, level="loud")[0] == "RINGCAST_LOG='loud': it takes debug, info, warning or error"

@@ -65,9 +65,7 @@ class Place:
     ("define", "given"),
     [(point, (1,)), (point, (1, 2.5)), (point, (1, 2.5, ["a"])), (one, (None,)), (empty, ())],
 )
-def test_a_value_is_what_the_standard_one_makes_of_it(
-    define: Callable[[Decorator], Any], given: tuple[Any, ...]
-) -> None:
+def test_values_match_standard_dataclasses(define: Callable[[Decorator], Any], given: tuple[Any, ...]) -> None:
     ours, theirs = both(define)
     mine, other = ours(*given), theirs(*given)
     assert repr(mine) == repr(other)
@@ -120,7 +118,7 @@ def test_wrong_arguments_are_named() -> None:
             cls(1, z=2)
 
 
-def test_it_is_copied_replaced_matched_and_pickled() -> None:
+def test_values_can_be_copied_replaced_matched_and_pickled() -> None:
     place = Place(1, (2,))
     assert dataclasses.is_dataclass(Place)
     assert dataclasses.replace(place, x=3) == Place(3, (2,))
@@ -132,7 +130,7 @@ def test_it_is_copied_replaced_matched_and_pickled() -> None:
             pytest.fail("it matches by position")
 
 
-def test_what_follows_the_constructor_is_called() -> None:
+def test_post_init_is_called() -> None:
     seen: list[int] = []
 
     @dataclass(frozen=True, slots=True)
@@ -146,7 +144,7 @@ def test_what_follows_the_constructor_is_called() -> None:
     assert seen == [4]
 
 
-def test_a_value_in_itself_is_shown_once() -> None:
+def test_a_recursive_value_has_a_finite_repr() -> None:
     ours, theirs = both(one)
     for cls in (ours, theirs):
         inner: list[object] = []
@@ -215,7 +213,7 @@ def with_keyword(decorate: Decorator) -> Any:
 
 
 @pytest.mark.parametrize("define", [with_base, with_hash, with_later, with_hidden, with_keyword])
-def test_what_is_not_plain_is_made_by_the_standard_one(define: Callable[[Decorator], Any]) -> None:
+def test_complex_classes_fall_back_to_the_standard_decorator(define: Callable[[Decorator], Any]) -> None:
     ours, theirs = both(define)
     assert repr(ours(1)) == repr(theirs(1))
     assert hash(ours(1)) == hash(theirs(1))

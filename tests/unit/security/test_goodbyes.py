@@ -223,7 +223,9 @@ SCENARIOS: list[Scenario] = [
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("run", SCENARIOS, ids=lambda run: run.__name__)
-def test_on_each_loop(run: Scenario, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+def test_tls_shutdown_cases_on_each_event_loop(
+    run: Scenario, new_loop: Callable[[], asyncio.AbstractEventLoop]
+) -> None:
     async def in_time() -> None:
         async with asyncio.timeout(PATIENCE):
             await run()

@@ -24,7 +24,7 @@ def test_a_certificate_is_for_a_day_and_renewed_after_half_of_it() -> None:
 
 
 @pytest.mark.parametrize("has_memory_files", [True, False])
-def test_a_key_stands_in_no_file_or_in_a_private_one_for_a_moment(
+def test_a_key_touches_disk_at_most_briefly_in_a_private_file(
     has_memory_files: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if has_memory_files and not hasattr(os, "memfd_create"):
@@ -49,7 +49,7 @@ def test_a_key_stands_in_no_file_or_in_a_private_one_for_a_moment(
         assert not file.exists()
 
 
-def test_a_name_speaks_for_itself_for_what_follows_a_dot_and_a_star_for_all() -> None:
+def test_a_certificate_name_covers_itself_and_dotted_suffixes_and_a_star_covers_all() -> None:
     def speaks(name: str) -> list[str]:
         return [
             one for one in ("web", "web.3f2a", "website", "other") if Identity(NODE, "c", name, b"").speaks_for(one)

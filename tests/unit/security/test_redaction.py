@@ -51,7 +51,7 @@ def test_a_refusal_does_not_repeat_what_may_be_secret(how: str) -> None:
         MADE[how]()
     error: BaseException | None = refused.value
     said = "".join(traceback.format_exception(refused.value)[-1:])
-    while error is not None:  # what is chained to it is in logs and reports of crashes, too
+    while error is not None:  # chained errors also appear in logs and crash reports
         said += f"{error!r} {error}"
         error = error.__cause__ or error.__context__
     private = PEM.partition("BEGIN PRIVATE KEY-----\n")[2][:40]

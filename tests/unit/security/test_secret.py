@@ -26,7 +26,7 @@ def stored(path: Path, secret: Secret, mode: int = 0o600) -> Path:
     return path
 
 
-def test_a_file_holds_what_was_put_into_it(tmp_path: Path) -> None:
+def test_a_secret_file_round_trips(tmp_path: Path) -> None:
     both = Secret((new_key(5), new_key(2)))
     path = tmp_path / "secret"
     write_private(path, both.render())
@@ -58,7 +58,7 @@ def test_a_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.M
         Secret.read(path)
 
 
-def test_what_is_no_file_or_not_there_is_refused(tmp_path: Path) -> None:
+def test_a_missing_path_or_non_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         Secret.read(tmp_path)
     with pytest.raises(ConfigError, match="is not a regular file"):
@@ -102,13 +102,13 @@ def test_random_bytes_and_their_hex_are_taken() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_raise_anything_but_a_config_error(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_config_errors(data: bytes) -> None:
     for what in (data, b"rc1." + data):
         with contextlib.suppress(ConfigError):
             Secret.parse(what, "the secret")
 
 
-def test_keys_that_come_twice_and_lines_that_are_none_are_refused() -> None:
+def test_duplicate_keys_and_malformed_lines_are_refused() -> None:
     line = new_key(1).line()
     with pytest.raises(ConfigError, match="twice"):
         Secret.parse(f"{line}\n{line}\n".encode(), "the secret")
@@ -120,7 +120,7 @@ def test_keys_that_come_twice_and_lines_that_are_none_are_refused() -> None:
         Secret.parse(Secret(tuple(new_key(n) for n in range(9))).render().encode(), "the secret")
 
 
-def test_purposes_clusters_and_keys_have_nothing_in_common() -> None:
+def test_derived_keys_differ_by_purpose_cluster_and_key() -> None:
     a, b = new_key(1).material, new_key(1).material
     made = [
         *(authority_seed(key, role) for key in (a, b) for role in ("node", "client")),
@@ -172,7 +172,7 @@ class TestFinding:
         assert "prefer a private file" in "".join(capfd.readouterr())
         assert find_secret(None, environment) == (text.encode(), None, True)  # the process's next node
 
-    def test_each_user_gets_one_on_first_use_and_keeps_it(self, tmp_path: Path) -> None:
+    def test_each_user_gets_a_lasting_secret_on_first_use(self, tmp_path: Path) -> None:
         data, path, is_named = find_secret(None, {})
         assert path == tmp_path / "data" / "ringcast" / "secret"
         assert path is not None
@@ -180,18 +180,18 @@ class TestFinding:
         assert Secret.read(path) == Secret.parse(data, "it")
         assert find_secret(None, {}) == (data, path, False)
 
-    def test_where_none_can_be_made_it_says_what_to_do(self, tmp_path: Path) -> None:
+    def test_failing_to_create_a_secret_gives_advice(self, tmp_path: Path) -> None:
         (tmp_path / "data").write_text("a file, and no folder")
         with pytest.raises(ConfigError, match=r"cannot be written: .*Node\(secret=…\).*XDG_DATA_HOME"):
             find_secret(None, {})
 
-    def test_two_that_start_at_once_get_the_same(self, tmp_path: Path) -> None:
+    def test_concurrent_starts_get_the_same_secret(self, tmp_path: Path) -> None:
         path = tmp_path / "deep" / "secret"
         assert create_private(path, "first")
         assert not create_private(path, "second")
         assert path.read_text() == "first"
         assert [file.name for file in path.parent.iterdir()] == ["secret"]
 
-    def test_a_type_that_is_none_is_refused(self) -> None:
+    def test_an_invalid_type_is_refused(self) -> None:
         with pytest.raises(ConfigError, match="path of a file, or bytes"):
             find_secret(5, {})  # type: ignore[arg-type]

@@ -47,7 +47,7 @@ async def opened(listener: socket.socket, context: ssl.SSLContext | None) -> Str
 
 
 @pytest.mark.parametrize("is_encrypted", [True, False])
-async def test_what_is_said_arrives_after_the_prologue(is_encrypted: bool) -> None:
+async def test_data_arrives_after_the_prologue(is_encrypted: bool) -> None:
     ours = trust()
     dialling = ours.dialling(CONTROL) if is_encrypted else None
     serving = ours.serving(CONTROL) if is_encrypted else None
@@ -77,7 +77,7 @@ async def test_both_ends_hear_why_a_handshake_failed() -> None:
     assert "UNKNOWN_CA" in str(acceptor)
 
 
-async def test_who_is_believed_by_the_dialler_only_is_told_at_the_first_word() -> None:
+async def test_a_dialler_refused_by_the_server_fails_on_its_first_read() -> None:
     async with door() as listener:
         accepting = asyncio.create_task(opened(listener, trust().serving(CONTROL)))
         reader, writer = await dialled(*address(listener), trust(OTHER, KEY).dialling(CONTROL), b"hey!")
@@ -88,7 +88,7 @@ async def test_who_is_believed_by_the_dialler_only_is_told_at_the_first_word() -
         writer.close()
 
 
-async def test_who_is_cancelled_in_the_handshake_leaves_nothing_open() -> None:
+async def test_a_cancelled_handshake_leaves_nothing_open() -> None:
     async with door() as listener:
         host, port = address(listener)
         context = trust().dialling(CONTROL)
@@ -106,7 +106,7 @@ async def test_who_is_cancelled_in_the_handshake_leaves_nothing_open() -> None:
     gc.collect()  # what was left open would be warned about, and warnings are errors
 
 
-async def test_nobody_there() -> None:
+async def test_dialling_a_closed_port_fails() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         host, port = address(closed)

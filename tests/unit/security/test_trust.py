@@ -46,14 +46,14 @@ def shake(server: ssl.SSLContext | None, client: ssl.SSLContext | None) -> tuple
         for end in reversed(ends):
             with contextlib.suppress(ssl.SSLWantReadError):
                 end.do_handshake()
-    for end in ends:  # what only shows on the first read
+    for end in ends:  # some errors appear only on the first read
         with contextlib.suppress(ssl.SSLWantReadError):
             end.read(1)
     return ends
 
 
 @pytest.mark.parametrize("channel", [MEMBERSHIP, LINKS, CONTROL])
-def test_two_of_one_secret_know_each_other(channel: bytes) -> None:
+def test_nodes_with_the_same_secret_authenticate_each_other(channel: bytes) -> None:
     a, b = trust(), trust()
     at_a, at_b = shake(a.serving(channel), b.dialling(channel))
     assert at_a.version() == at_b.version() == "TLSv1.3"
@@ -87,7 +87,9 @@ REFUSALS: dict[str, tuple[Callable[[], ssl.SSLContext | None], str]] = {
 
 
 @pytest.mark.parametrize(("dialling", "words"), REFUSALS.values(), ids=REFUSALS.keys())
-def test_who_has_no_certificate_of_ours_gets_nothing(dialling: Callable[[], ssl.SSLContext | None], words: str) -> None:
+def test_a_peer_without_a_cluster_certificate_is_refused(
+    dialling: Callable[[], ssl.SSLContext | None], words: str
+) -> None:
     with pytest.raises(ssl.SSLError, match=f"(?i){words}"):
         shake(trust().serving(LINKS), _gullible(dialling()))
 
@@ -195,7 +197,7 @@ class TestRotation:
         with pytest.raises(ssl.SSLError):
             shake(trust(Secret(steps[0])).serving(LINKS), trust(Secret(steps[3])).dialling(LINKS))
 
-    def test_a_credential_of_before_works_until_its_key_is_dropped(self) -> None:
+    def test_an_old_credential_works_until_its_key_is_dropped(self) -> None:
         credential = issue(SECRET, "shop", CLIENT, "web", now=time.time(), ttl=60.0)
         for keys in [(KEY,), (KEY, OTHER_KEY), (OTHER_KEY, KEY)]:
             shake(trust(Secret(keys)).serving(CLIENTS), credential.dialling())
@@ -303,7 +305,7 @@ class TestDroppedKeys:
         with pytest.raises(ssl.SSLError):
             shake(trust(Secret(STEPS["added"])).serving(LINKS), limited.dialling(LINKS))
 
-    def test_for_a_moment_a_node_knows_those_who_have_not_read_the_secret(self, tmp_path: Path) -> None:
+    def test_a_limited_node_trusts_the_old_authority_for_a_grace_period(self, tmp_path: Path) -> None:
         now = time.time()
         secret = Secret(STEPS["promoted"])
         write_private(tmp_path / "web", issue(secret, "shop", NODE, "web", now=now, ttl=60.0).render())
@@ -316,7 +318,7 @@ class TestDroppedKeys:
             shake(late.serving(LINKS), limited.dialling(LINKS))
         assert not limited.refresh()
 
-    def test_a_node_with_a_credential_heeds_what_members_have_dropped(self, tmp_path: Path) -> None:
+    def test_a_limited_node_drops_keys_that_members_have_dropped(self, tmp_path: Path) -> None:
         write_private(tmp_path / "web", self.issued("promoted", NODE).render())
         limited = Trust.found(tmp_path / "web", "shop")
         client = Identity(CLIENT, "shop", "x", b"", None, OLD.id)
@@ -350,7 +352,7 @@ class TestCredentials:
             assert KEY.material not in path.read_bytes()
             assert KEY.line().rpartition(".")[2].encode() not in path.read_bytes()
 
-    def test_a_node_joins_with_one_and_is_limited(self, tmp_path: Path) -> None:
+    def test_a_node_with_a_credential_joins_as_limited(self, tmp_path: Path) -> None:
         path = tmp_path / "web"
         made = issue(SECRET, "shop", NODE, "web", now=time.time(), ttl=60.0, allow=["Cart.*"])
         write_private(path, made.render())
@@ -367,7 +369,7 @@ class TestCredentials:
         assert not seen.speaks_for("website")
         shake(limited.serving(LINKS), full.dialling(LINKS))
 
-    def test_a_renewed_one_keeps_its_key_and_is_taken_while_running(self, tmp_path: Path) -> None:
+    def test_a_renewed_credential_keeps_its_key_and_is_reloaded(self, tmp_path: Path) -> None:
         path = tmp_path / "web"
         old = issue(SECRET, "shop", NODE, "web", now=time.time(), ttl=60.0)
         write_private(path, old.render())
@@ -386,7 +388,7 @@ class TestCredentials:
         with pytest.raises(ConfigError, match="patterns"):
             issue(SECRET, "shop", CLIENT, "web", now=time.time(), ttl=60.0, allow=["x"] * 101)
 
-    def test_what_is_no_credential_is_refused_in_words(self, tmp_path: Path) -> None:
+    def test_an_invalid_credential_is_refused_with_a_reason(self, tmp_path: Path) -> None:
         good = issue(SECRET, "shop", NODE, "web", now=time.time(), ttl=60.0).render().encode()
         other = issue(SECRET, "shop", NODE, "web", now=time.time(), ttl=60.0)
         mixed = good.replace(Credential.parse(good, "it").leaf.key, other.leaf.key)
@@ -427,7 +429,7 @@ class TestOwnAuthority:
     def node(self, certificates: Certificates) -> Trust:
         return Trust.found(SECRET.render().encode(), "shop", tls=certificates)
 
-    def test_nodes_know_each_other_by_it_and_not_by_the_secret(self, tmp_path: Path) -> None:
+    def test_nodes_authenticate_by_the_authority_and_not_the_secret(self, tmp_path: Path) -> None:
         a, b = self.node(self.files(tmp_path / "a", "web-1")), self.node(self.files(tmp_path / "b", "*"))
         assert a.node_id.startswith("web-1.")
         assert "." not in b.node_id
@@ -468,7 +470,7 @@ class TestOwnAuthority:
         with pytest.raises(ConfigError, match=r"'other'.*'shop'"):
             self.node(self.files(tmp_path, "web-1", cluster="other"))
 
-    def test_something_else_is_refused(self) -> None:
+    def test_an_invalid_tls_option_is_refused(self) -> None:
         with pytest.raises(ConfigError, match="tls=5"):
             Trust.found(SECRET.render().encode(), "shop", tls=5)  # type: ignore[arg-type]
 
@@ -509,7 +511,7 @@ def test_an_identity_is_written_in_one_way_only(uri: str) -> None:
 
 
 @pytest.mark.parametrize(("cluster", "name"), [("shop", "web-1.3f"), ("a/b c", "*"), ("läden", "x@y")])
-def test_names_come_back_whatever_is_in_them(cluster: str, name: str) -> None:
+def test_names_with_any_characters_round_trip(cluster: str, name: str) -> None:
     identity = identity_of(named(identity_uri(cluster, NODE, name)))
     assert (identity.cluster, identity.name) == (cluster, name)
 

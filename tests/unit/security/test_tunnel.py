@@ -281,6 +281,6 @@ async def a_changed_record_ends_the_connection_and_what_came_before_counts() -> 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("run", SCENARIOS, ids=lambda run: run.__name__)
-def test_on_each_loop(run: Scenario, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+def test_tunnel_cases_on_each_event_loop(run: Scenario, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     with asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(run())

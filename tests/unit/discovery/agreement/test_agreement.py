@@ -150,7 +150,7 @@ def test_lineages_born_earlier_are_lower() -> None:
     assert earlier < later
 
 
-def test_alone_it_founds_a_lineage_and_serves() -> None:
+def test_a_single_node_founds_a_lineage_and_serves() -> None:
     bench = Bench(founding=Founding(has_discovery=False))
     assert bench.core.lineage is None
     effects = bench.run(0)
@@ -162,7 +162,7 @@ def test_alone_it_founds_a_lineage_and_serves() -> None:
     assert bench.core.is_serving(bench.now)
 
 
-def test_it_greets_applies_and_enters() -> None:
+def test_a_new_node_greets_applies_and_joins() -> None:
     bench = Bench()
     bench.believe(claim(B), claim(C, Status.DEAD))
     assert bench.told(0) == [("b:1", Hello(ME, "m", True))]
@@ -178,7 +178,7 @@ def test_it_greets_applies_and_enters() -> None:
     assert renew.message == Renew(X, 5, 1, (view(5, ME, B),))
 
 
-def test_what_it_is_changes_before_it_belongs_anywhere() -> None:
+def test_a_nodes_record_can_change_before_it_joins() -> None:
     bench = Bench()
     bench.believe(claim(B))
     bench.core.change(replace(ME, labels={"x": "1"}, incarnation=99), bench.now)
@@ -186,7 +186,7 @@ def test_what_it_is_changes_before_it_belongs_anywhere() -> None:
     assert bench.told(0) == [("b:1", Hello(bench.core.me, "m", True))]
 
 
-def test_whoever_does_not_fit_is_told_so_and_says_so() -> None:
+def test_an_incompatible_applicant_is_refused_and_reports_it() -> None:
     bench = alone()
     lineage = bench.core.lineage or ""
     [(address, answer)] = bench.said(B, Apply(lineage, 0, B, replace(CHARTER, config="other")))
@@ -195,7 +195,7 @@ def test_whoever_does_not_fit_is_told_so_and_says_so() -> None:
     assert of(Excluded, Bench().hear(B, answer)) == [Excluded(answer.why, B.id, "b:1")]
 
 
-def test_whoever_has_another_store_than_the_members_is_told_so() -> None:
+def test_an_applicant_with_another_store_is_refused() -> None:
     bench = alone(replace(ME, store="one"))
     lineage = bench.core.lineage or ""
     [(address, answer)] = bench.said(B, Apply(lineage, 0, replace(B, store="two"), CHARTER))
@@ -214,7 +214,7 @@ def test_whoever_has_another_store_than_the_members_is_told_so() -> None:
         (replace(CHARTER, drift_ppm=1), "1 ppm"),
     ],
 )
-def test_it_is_said_what_does_not_fit(charter: Charter, says: str) -> None:
+def test_a_charter_mismatch_names_the_setting(charter: Charter, says: str) -> None:
     assert says in charter.differs_from(CHARTER)
 
 
@@ -226,7 +226,7 @@ def test_a_newcomer_takes_over_the_lease_of_the_lineage() -> None:
     assert LeaseUntil(bench.now + 4.0) in bench.hear(B, Renewed(X, 4, renew.round))
 
 
-def test_a_run_that_was_let_in_and_out_again_goes_on_as_a_new_one() -> None:
+def test_a_run_that_was_admitted_and_removed_takes_a_new_incarnation() -> None:
     bench = Bench()
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
     assert bench.hear(B, Spent(X, ("m", 0))) == []
@@ -235,7 +235,7 @@ def test_a_run_that_was_let_in_and_out_again_goes_on_as_a_new_one() -> None:
     assert bench.core.lineage == X
 
 
-def test_an_applicant_looks_anew_when_those_have_left_the_lineage_who_told_of_it() -> None:
+def test_an_applicant_searches_again_when_its_contacts_have_left_the_lineage() -> None:
     bench = Bench()
     bench.believe(claim(B))
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
@@ -260,7 +260,7 @@ def test_a_majority_of_renewals_makes_a_lease() -> None:
     assert not bench.core.is_serving(bench.now)
 
 
-def test_it_renews_members_and_brings_others_up_to_date() -> None:
+def test_a_voter_renews_members_and_updates_outdated_nodes() -> None:
     bench = member(B, C)
     assert bench.said(B, Renew(X, 5, 9)) == [("b:1", Renewed(X, 5, 9))]
     assert bench.said(D, Renew(X, 5, 9)) == []
@@ -275,7 +275,7 @@ def test_it_renews_members_and_brings_others_up_to_date() -> None:
     assert fence.why == "the other members removed this node from the view"
 
 
-def test_it_does_not_renew_whom_it_holds_for_dead_and_that_one_objects() -> None:
+def test_a_member_believed_dead_is_not_renewed_and_objects() -> None:
     bench = member(B, C)
     bench.core.death_proofs.replaced(B.identity, bench.now)
     assert ("b:1", NotRenewed(X, 5, Denial.PROVEN)) in bench.said(B, Renew(X, 5, 9))
@@ -368,7 +368,7 @@ def test_a_newer_run_is_proof_that_the_older_one_is_over() -> None:
     assert bench.hear(C, Hello(stranger, "", True)) == []
 
 
-def test_views_come_in_turn_or_not_at_all() -> None:
+def test_views_are_installed_only_in_order() -> None:
     bench = member(B, C)
     assert bench.said(B, Decided(X, (view(8, ME, B, C),))) == [("b:1", Fetch(X, 5))]
     [fence] = of(SelfFence, bench.hear(B, Decided(X, (view(8, ME, B, C),), True)))
@@ -380,7 +380,7 @@ def test_views_come_in_turn_or_not_at_all() -> None:
     assert of(SelfFence, effects) != []
 
 
-def test_a_fork_is_told_and_the_smaller_side_gives_way() -> None:
+def test_a_fork_is_reported_and_the_smaller_side_yields() -> None:
     bench = member(B, C)
     assert bench.hear(B, Decided(X, (view(5, ME, B, C),))) == []
     [warning] = of(Warn, bench.hear(B, Decided(X, (view(5, ME),))))
@@ -390,7 +390,7 @@ def test_a_fork_is_told_and_the_smaller_side_gives_way() -> None:
     assert of(SelfFence, effects) != []
 
 
-def test_its_record_is_applied_for_until_the_view_shows_it() -> None:
+def test_a_record_change_is_requested_until_the_view_shows_it() -> None:
     bench = member(B, C)
     bench.core.change(replace(ME, labels={"x": "1"}), bench.now)
     mine = bench.core.me
@@ -404,7 +404,7 @@ def test_its_record_is_applied_for_until_the_view_shows_it() -> None:
 # Leaving
 
 
-def test_it_releases_its_lease_and_goes_when_the_others_let_it() -> None:
+def test_a_leaving_node_releases_its_lease_and_waits_for_removal() -> None:
     bench = member(B, C)
     leaving = replace(ME, leaving=True)
     bench.core.change(leaving, bench.now)
@@ -422,7 +422,7 @@ def test_it_releases_its_lease_and_goes_when_the_others_let_it() -> None:
     assert bench.core.receive(Renew(X, 8, 1), claim(B), bench.now) == []
 
 
-def test_those_who_release_are_left_out_at_once() -> None:
+def test_members_that_release_their_lease_are_removed_at_once() -> None:
     bench = member(B, C)
     bench.hear(C, Renew(X, 5, 1))
     assert bench.said(C, Release(X, 5)) == []
@@ -434,7 +434,7 @@ def test_those_who_release_are_left_out_at_once() -> None:
     assert Notify(MemberLeft(replace(C, leaving=True))) in effects
 
 
-def test_it_does_not_wait_for_ever_to_be_let_go() -> None:
+def test_waiting_for_removal_times_out() -> None:
     bench = member(B, C)
     bench.local(bench.core.release(bench.now))
     bench.run(LOCAL.drain + 9.0)
@@ -448,7 +448,7 @@ def test_a_released_member_departs_when_a_view_has_no_other_member() -> None:
     assert Depart() in bench.hear(B, Decided(X, (view(7, ME),)))
 
 
-def test_the_last_one_and_those_who_belong_nowhere_just_go() -> None:
+def test_the_last_member_and_non_members_leave_at_once() -> None:
     assert Depart() in alone().core.release(NOW)
     assert Depart() in Bench().core.release(NOW)
     bench = member(B, C)
@@ -481,7 +481,7 @@ def test_the_accused_objects_itself() -> None:
     assert bench.said(B, Proof(X, C.identity)) == []
 
 
-def test_who_is_still_connected_is_asked_on_behalf_of_others() -> None:
+def test_an_accused_node_that_is_still_connected_is_probed() -> None:
     bench = member(B, C)
     bench.core.death_proofs.connected(C.identity, "c:1")
     assert bench.said(B, Proof(X, C.identity)) == [("c:1", Proof(X, C.identity))]
@@ -494,7 +494,7 @@ def test_who_is_still_connected_is_asked_on_behalf_of_others() -> None:
     assert bench.said(B, Alive(X, D.identity)) == []
 
 
-def test_a_ballot_waits_for_the_answer_of_its_dead() -> None:
+def test_a_ballot_waits_for_the_probe_of_a_member_that_it_calls_dead() -> None:
     request = Prepare(X, 6, Ballot(1, "b", 2), (C.identity,))
     bench = member(B, C)
     bench.core.death_proofs.connected(C.identity, "c:1")
@@ -547,7 +547,7 @@ def test_a_restarted_voter_that_was_replaced_applies_as_a_new_run() -> None:
     assert [send.message for send in persist.then] == [Apply(X, 0, fence.me, CHARTER)] * 2
 
 
-def test_a_record_without_this_node_is_none() -> None:
+def test_a_record_without_this_node_is_ignored() -> None:
     assert Bench(ME, Record(1, view(5, B, C))).core.lineage_state is None
     assert Bench(ME, Record(1)).core.lineage_state is None
 
@@ -555,7 +555,7 @@ def test_a_record_without_this_node_is_none() -> None:
 # The end of a lineage
 
 
-def test_without_hope_it_starts_over() -> None:
+def test_a_node_starts_over_when_no_quorum_is_possible() -> None:
     bench = member(B, C)
     for other in (B, C):
         bench.core.death_proofs.replaced(other.identity, bench.now)
@@ -566,7 +566,7 @@ def test_without_hope_it_starts_over() -> None:
     assert bench.core.lineage is None
 
 
-def test_voters_that_have_left_are_no_hope() -> None:
+def test_departed_voters_do_not_count_towards_a_possible_quorum() -> None:
     bench = member(B, C)
     bench.hear(B, NotRenewed(X, 5, Denial.LEFT))
     for other in (B, C):
@@ -584,7 +584,7 @@ def test_an_operator_may_give_a_lineage_up() -> None:
     assert Depart() in bench.core.dissolve("told to", bench.now)
 
 
-def test_a_shell_may_end_a_run_that_comes_back() -> None:
+def test_start_over_takes_a_new_incarnation_and_keeps_the_lineage() -> None:
     bench = member(B, C)
     [fence] = of(SelfFence, bench.core.start_over("SWIM buried it", bench.now))
     assert fence.me.incarnation > ME.incarnation
@@ -624,19 +624,19 @@ def test_the_smaller_lineage_dissolves_into_one_that_serves() -> None:
             assert bench.hear(D, replace(other, is_reply=True)) == []
 
 
-def test_one_that_has_not_served_for_long_moves_to_any_that_does() -> None:
+def test_a_long_stalled_lineage_yields_to_any_serving_one() -> None:
     bench = member(B, C)
     bench.run(3 * LOCAL.lease)
     assert of(SelfFence, bench.hear(D, meet("f" + X[1:], 1))) != []
 
 
-def test_one_that_has_released_its_lease_does_not_move_but_go() -> None:
+def test_a_released_node_departs_instead_of_changing_lineage() -> None:
     bench = member(B, C)
     bench.local(bench.core.release(bench.now))
     assert Depart() in bench.hear(D, meet("f" + X[1:], 9))
 
 
-def test_of_the_same_lineage_the_one_behind_catches_up() -> None:
+def test_a_lagging_node_of_the_same_lineage_catches_up() -> None:
     bench = member(B, C)
     assert bench.said(D, meet(X, 3, number=5)) == []
     assert bench.said(D, meet(X, 3, number=9)) == [("d:1", Fetch(X, 5))]
@@ -649,7 +649,7 @@ def test_strangers_are_told_of_the_lineage() -> None:
     assert meets == {"d:1"}
 
 
-def test_words_of_another_lineage_are_answered_by_meeting() -> None:
+def test_messages_of_another_lineage_are_answered_with_meet() -> None:
     bench = member(B, C)
     [left, answer] = bench.said(D, Renew("other", 4, 1))
     assert left == ("d:1", NotRenewed("other", 4, Denial.LEFT))
@@ -661,7 +661,7 @@ def test_words_of_another_lineage_are_answered_by_meeting() -> None:
     assert seeking.said(D, Renewed("other", 4, 1)) == []
 
 
-def test_a_word_of_an_older_run_counts_for_nothing() -> None:
+def test_a_message_of_an_older_run_is_ignored() -> None:
     bench = member(B, C)
     bench.hear(replace(B, incarnation=9), Renew(X, 5, 1))
     assert bench.said(B, Renew(X, 5, 1)) == []

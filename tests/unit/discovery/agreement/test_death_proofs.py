@@ -36,7 +36,7 @@ def test_a_refusal_alone_is_no_proof_nor_is_a_time_limit() -> None:
     assert ended(trusts_refusal=False).refused(AT, NOW) == []
 
 
-def test_it_tries_a_few_times_and_then_seldom() -> None:
+def test_checks_slow_down_after_a_few_attempts() -> None:
     death_proofs = ended()
     at: list[float] = []
     for _ in range(5):
@@ -49,13 +49,13 @@ def test_another_run_at_the_address_is_as_good_as_a_refusal() -> None:
     assert ended().answered(AT, AGAIN, NOW) == [X]
 
 
-def test_the_run_itself_at_the_address_is_the_contrary() -> None:
+def test_an_answer_by_the_same_run_prevents_a_proof() -> None:
     death_proofs = ended()
     assert death_proofs.answered(AT, X, NOW) == []
     assert death_proofs.refused(AT, NOW) == []
 
 
-def test_a_word_after_the_end_starts_the_case_over() -> None:
+def test_a_message_after_the_disconnect_restarts_the_proof() -> None:
     death_proofs = ended()
     death_proofs.refused(AT, NOW)
     at = NOW + 0.02
@@ -66,7 +66,7 @@ def test_a_word_after_the_end_starts_the_case_over() -> None:
     assert death_proofs.refused(AT, at + LOCAL.lease) == [X]
 
 
-def test_after_a_word_that_was_under_way_the_address_has_to_refuse_again_at_once() -> None:
+def test_a_late_message_requires_a_new_refusal() -> None:
     death_proofs = ended()
     death_proofs.refused(AT, NOW)
     at = NOW + 0.005
@@ -80,7 +80,7 @@ def test_after_a_word_that_was_under_way_the_address_has_to_refuse_again_at_once
     assert list(death_proofs.proven) == [X]
 
 
-def test_who_says_that_it_lives_has_a_lease_of_time() -> None:
+def test_an_objection_blocks_a_new_proof_for_one_lease() -> None:
     death_proofs = ended()
     death_proofs.refused(AT, NOW)
     death_proofs.withdraw(X, NOW + 0.005)
@@ -88,14 +88,14 @@ def test_who_says_that_it_lives_has_a_lease_of_time() -> None:
     assert death_proofs.refused(AT, NOW + 0.005 + LOCAL.lease) == [X]
 
 
-def test_a_new_connection_ends_the_case() -> None:
+def test_a_new_connection_cancels_the_proof() -> None:
     death_proofs = ended()
     death_proofs.connected(X, AT)
     assert death_proofs.is_connected(X)
     assert death_proofs.refused(AT, NOW) == []
 
 
-def test_a_newer_run_and_the_word_of_a_proposer_are_proof_without_trust() -> None:
+def test_a_newer_run_or_a_proposers_proof_counts_without_trusting_refusals() -> None:
     death_proofs = DeathProofs(LOCAL, trusts_refusal=False)
     death_proofs.connected(X, AT)
     death_proofs.replaced(X, NOW)
@@ -120,7 +120,7 @@ def test_proof_is_withdrawn_and_gathered_again() -> None:
     death_proofs.withdraw(("z", 1), NOW)
 
 
-def test_what_concerns_no_member_is_forgotten() -> None:
+def test_evidence_about_non_members_is_forgotten() -> None:
     death_proofs = ended()
     death_proofs.replaced(("y", 1), NOW)
     death_proofs.replaced(("z", 1), NOW)

@@ -39,7 +39,7 @@ def meet(size: int, *, is_serving: bool = True) -> Meet:
         (LATER, None, None, False, False),
     ],
 )
-def test_who_serves_more_or_for_longer_stays_and_who_does_not_serve_waits_a_while(
+def test_duplicates_are_ranked_by_lineage_size_age_and_serving_state(
     other: Claim, theirs: Meet | None, mine: Meet | None, at_once: bool, in_the_end: bool
 ) -> None:
     one = DuplicateId(LOCAL)
@@ -60,7 +60,7 @@ def test_of_two_copies_of_a_whole_cluster_one_stays_as_a_whole() -> None:
         assert not one.outranks(ME, theirs, NOW)
 
 
-def test_the_other_is_asked_as_long_as_it_answers() -> None:
+def test_a_duplicate_is_probed_as_long_as_it_answers() -> None:
     one = DuplicateId(LOCAL)
     assert one.next_deadline() == float("inf")
     assert one.tick(NOW) == []
@@ -73,7 +73,7 @@ def test_the_other_is_asked_as_long_as_it_answers() -> None:
     assert one.next_deadline() == float("inf")
 
 
-def test_a_run_of_which_others_tell_is_asked_before_it_is_believed_to_be_over() -> None:
+def test_a_gossiped_run_is_probed_before_it_counts_as_ended() -> None:
     one = DuplicateId(LOCAL)
     assert one.pop_unanswered(NOW) is None
     one.on_report(LATER, NOW)
@@ -86,7 +86,7 @@ def test_a_run_of_which_others_tell_is_asked_before_it_is_believed_to_be_over() 
     assert one.pop_unanswered(NOW + 1 + PATIENCE) is None
 
 
-def test_a_third_node_shows_whom_it_refuses_where_the_member_is_and_says_so_once_that_is_certain() -> None:
+def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() -> None:
     conflicts = IdConflicts(LOCAL)
     held = Member("m", "m:5", {}, 5)
     shown = Send("m:6", Exchange(False), (ME,))
@@ -109,7 +109,7 @@ def test_a_third_node_shows_whom_it_refuses_where_the_member_is_and_says_so_once
     assert conflicts.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
 
 
-def test_contests_are_not_kept_without_end() -> None:
+def test_recorded_conflicts_are_bounded() -> None:
     conflicts = IdConflicts(LOCAL)
     for number in range(101):
         conflicts.refuse(Claim(f"n{number}", "x:1", 6), Member(f"n{number}", "y:1", {}, 5), NOW)

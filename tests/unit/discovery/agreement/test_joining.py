@@ -35,7 +35,7 @@ def hello(member: Member, vote: str = "", *, is_candidate: bool = True) -> Hello
     return Hello(member, vote, is_candidate)
 
 
-def test_it_greets_all_whom_it_hears_of_again_and_again() -> None:
+def test_known_nodes_are_greeted_repeatedly() -> None:
     made = applicant()
     assert said(made.tick(NOW)) == [("a:1", hello(ME, "m")), ("z:1", hello(ME, "m"))]
     assert made.tick(NOW) == []
@@ -46,7 +46,7 @@ def test_it_greets_all_whom_it_hears_of_again_and_again() -> None:
     assert [address for address, _ in said(made.tick(NOW))] == ["a:1", "b:1"]
 
 
-def test_alone_it_founds_after_a_window_or_at_once_without_discovery() -> None:
+def test_a_lone_node_founds_after_a_window_or_at_once_without_discovery() -> None:
     assert not applicant().is_due(NOW + WINDOW - 0.01)
     assert applicant().is_due(NOW + WINDOW)
     assert applicant(Founding(has_discovery=False)).is_due(NOW)
@@ -95,7 +95,7 @@ def test_any_answer_of_a_lineage_is_enough_to_apply_there() -> None:
     assert not made.is_due(NOW + 9)
 
 
-def test_it_changes_its_aim_only_for_one_that_serves_after_a_while_in_vain() -> None:
+def test_an_applicant_switches_only_to_a_serving_lineage_and_after_a_timeout() -> None:
     made = applicant()
     made.on_meet(meet("x", is_serving=False), A, NOW)
     made.on_meet(meet("y"), A, NOW + 1)
@@ -130,14 +130,14 @@ def test_a_lineage_that_more_than_half_of_its_voters_have_left_is_given_up() -> 
     made.on_left(Z, NOW + 1)  # there is no target lineage
 
 
-def test_who_applies_has_no_vote_in_that_lineage() -> None:
+def test_an_applicant_is_not_counted_as_a_voter_of_the_lineage() -> None:
     made = applicant()
     made.set_target("x", ("a:1", "m:1"), NOW)
     made.on_left(A, NOW)
     assert made.lineage is None
 
 
-def test_a_lineage_is_given_up_when_all_have_left_it_who_told_of_it() -> None:
+def test_a_lineage_is_abandoned_when_all_its_contacts_have_left() -> None:
     made = applicant()
     made.on_meet(meet("x"), B, NOW)
     made.on_meet(meet("x"), Z, NOW)
@@ -149,5 +149,5 @@ def test_a_lineage_is_given_up_when_all_have_left_it_who_told_of_it() -> None:
     assert made.lineage is None
 
 
-def test_who_leaves_founds_nothing() -> None:
+def test_a_leaving_node_founds_no_lineage() -> None:
     assert not applicant(me=Member("m", "m:1", {}, 5, leaving=True)).is_due(NOW + WINDOW)

@@ -16,7 +16,7 @@ def test_a_promise_outlasts_the_lease_on_clocks_that_drift_apart(profile: Profil
     assert fastest_voter >= slowest_member
 
 
-def test_a_lease_runs_from_the_sending_of_a_round_that_enough_have_renewed() -> None:
+def test_a_lease_starts_when_the_granted_round_was_sent() -> None:
     lease = LocalLease(LOCAL)
     lease.begin(3, 2)
     first, second = lease.ask(10.0), lease.ask(10.3)
@@ -66,7 +66,7 @@ def test_the_view_is_sent_to_those_who_have_not_answered_under_it() -> None:
     assert renewer.renew_at == 10.2 + LOCAL.renewal
 
 
-def test_it_knows_for_how_long_it_has_not_served() -> None:
+def test_the_time_without_a_lease_is_tracked() -> None:
     renewer = LeaseRenewer(LOCAL, 10.0)
     renewer.begin(VIEW, 10.0)
     assert renewer.seconds_without_lease(12.0) == 2.0

@@ -24,7 +24,7 @@ def planner(*members: Member) -> NextViewPlanner:
     return made
 
 
-def test_without_news_everything_stays() -> None:
+def test_without_changes_the_view_stays() -> None:
     assert planner().desired((), NOW) == (A, B, C)
 
 
@@ -67,7 +67,7 @@ def test_applicants_are_in_for_a_while() -> None:
     assert made.desired((), NOW + 3.75 * LOCAL.retry) == (A, B, C)
 
 
-def test_of_two_that_come_with_different_stores_one_is_let_in() -> None:
+def test_only_one_of_two_applicants_with_different_stores_is_admitted() -> None:
     made = planner()
     first, second = replace(D, store="one"), Member("e", "e:1", {}, 9, key=b"k", store="two")
     assert made.apply(first, NOW)
@@ -75,7 +75,7 @@ def test_of_two_that_come_with_different_stores_one_is_let_in() -> None:
     assert made.desired((), NOW) == (A, B, C, first)
 
 
-def test_a_member_keeps_its_place_without_a_store_that_is_not_the_others() -> None:
+def test_a_members_conflicting_store_is_left_out_of_the_view() -> None:
     mine, late = replace(B, store="one"), replace(C, store="two", labels={"x": "1"}, leaving=True)
     made = planner(A, mine, C)
     assert View("x", 3, (A, mine, C)).store == "one"
@@ -118,7 +118,7 @@ def test_a_newer_run_takes_the_place_of_the_older_one_if_the_key_is_the_same() -
     assert made.desired({B.identity}, NOW) == (A, C, stranger)
 
 
-def test_somebody_must_stay_to_vote() -> None:
+def test_at_least_one_voter_must_remain() -> None:
     made = planner(A, B)
     for member in (A, B):
         made.apply(replace(member, leaving=True), NOW)
@@ -138,7 +138,7 @@ def test_a_draining_member_takes_over_from_the_last_voter_once_that_has_released
     assert made.desired((), NOW) == (A,)
 
 
-def test_it_knows_where_everyone_is_heard() -> None:
+def test_the_latest_address_of_each_node_is_tracked() -> None:
     made = planner()
     moved = replace(B, address="b:2", incarnation=7)
     assert made.address_of(B) == "b:1"
@@ -151,7 +151,7 @@ def test_it_knows_where_everyone_is_heard() -> None:
     assert made.address_of(A) == "a:2"
 
 
-def test_who_has_not_spoken_yet_is_where_others_hear_it() -> None:
+def test_a_gossiped_address_is_used_until_the_node_sends_a_message() -> None:
     made = planner()
     moved = replace(B, address="b:2", incarnation=7)
     made.believe([claim(A), claim(moved), claim(C)])
@@ -162,7 +162,7 @@ def test_who_has_not_spoken_yet_is_where_others_hear_it() -> None:
     assert made.address_of(replace(B, incarnation=9, address="b:4")) == "b:4"
 
 
-def test_a_rank_is_the_place_among_those_who_can_answer() -> None:
+def test_rank_counts_only_voters_that_can_answer() -> None:
     made = planner()
     made.believe([claim(A), claim(B, Status.DEAD), claim(C)])
     proposal = make_proposal(made, (), (), NOW, needs_view=False, me=C.identity)
@@ -181,7 +181,7 @@ def test_a_voter_that_came_back_with_its_record_can_answer() -> None:
     assert make_proposal(made, (), (), NOW, needs_view=False, me=A.identity).rank == 0
 
 
-def test_departures_are_of_the_proven_and_the_released() -> None:
+def test_only_proven_deaths_and_releases_are_departures() -> None:
     made = planner()
     proposal = make_proposal(made, {B.identity}, (), NOW, needs_view=False, me=A.identity)
     assert proposal.is_departure
@@ -201,7 +201,7 @@ def test_departures_are_of_the_proven_and_the_released() -> None:
         (("c",), ("c", "b"), False),
     ],
 )
-def test_hope_lasts_while_a_quorum_may_come_together(
+def test_a_lineage_is_kept_while_a_quorum_is_possible(
     proven: tuple[str, ...], left: tuple[str, ...], hope: bool
 ) -> None:
     members = (A, B, replace(C, has_record=True))

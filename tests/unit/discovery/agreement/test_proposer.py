@@ -60,7 +60,7 @@ def said(effects: list[Effect]) -> list[AgreementMessage]:
     return [effect.message for effect in effects if isinstance(effect, Send)]  # type: ignore[misc]
 
 
-def test_a_wish_settles_before_a_ballot_begins() -> None:
+def test_a_proposal_is_debounced_before_its_ballot() -> None:
     bench = Bench()
     bench.consider()
     assert bench.proposer.next_deadline() == NOW + LOCAL.settle
@@ -71,7 +71,7 @@ def test_a_wish_settles_before_a_ballot_begins() -> None:
     assert bench.proposer.next_deadline() == float("inf")
 
 
-def test_wishes_that_never_settle_are_put_off_for_a_while_only() -> None:
+def test_a_changing_proposal_is_delayed_only_up_to_a_limit() -> None:
     bench = Bench()
     for i in range(8):
         bench.consider(replace(PROPOSAL, desired=(A,) if i % 2 else (A, B)))
@@ -87,7 +87,7 @@ def test_departures_settle_quickly_and_juniors_wait_longer() -> None:
     assert junior.proposer.next_deadline() >= NOW + LOCAL.settle + 0.75 * LOCAL.retry
 
 
-def test_a_quorum_of_promises_leads_to_the_wish_and_a_quorum_of_votes_to_a_decision() -> None:
+def test_a_quorum_of_promises_starts_the_vote_and_a_quorum_of_votes_decides() -> None:
     bench = Bench().begun()
     assert bench.promised(A) == []
     asked = bench.promised(B)
@@ -107,7 +107,7 @@ def test_the_vote_of_the_highest_ballot_is_taken_over() -> None:
     assert request.view == newer
 
 
-def test_what_nobody_wishes_any_more_is_given_up_after_the_promises() -> None:
+def test_an_obsolete_proposal_is_dropped_after_the_prepare_phase() -> None:
     bench = Bench().begun()
     bench.promised(A)
     assert bench.promised(B, proposal=replace(PROPOSAL, desired=VIEW.members)) == []
@@ -155,7 +155,7 @@ def test_proof_that_comes_later_is_of_no_use_to_a_ballot() -> None:
     assert bench.consider(proven) == [Prepare("x", 4, Ballot(2, "a", 0), (D.identity,))] * 4
 
 
-def test_it_leaves_time_to_another_proposer() -> None:
+def test_a_proposer_backs_off_for_another_proposer() -> None:
     bench = Bench()
     bench.proposer.back_off(PROPOSAL, NOW)
     assert bench.proposer.next_deadline() == float("inf")

@@ -11,14 +11,14 @@ def test_voters_are_the_first_seven_that_stay() -> None:
     assert len(voters_of(view(20))) == VOTERS_MAX
 
 
-def test_more_than_half_by_id_is_full() -> None:
+def test_a_majority_by_node_id_is_a_quorum() -> None:
     assert not is_full(view(4), [("0", 0), ("1", 1)])
     assert is_full(view(4), [("0", 0), ("1", 1), ("3", 99)])
     # The same voter twice, a stranger, and a run older than the view's count for nothing.
     assert not is_full(view(3), [("2", 2), ("2", 5), ("9", 9), ("1", 0)])
 
 
-def test_half_is_enough_only_with_proof_and_in_person() -> None:
+def test_half_is_a_quorum_only_with_death_proofs_and_the_same_runs() -> None:
     four, dead = view(4), [("3", 3)]
     assert is_small(four, [("0", 0), ("1", 1)], dead)
     assert is_quorum(four, [("0", 0), ("1", 1)], dead)

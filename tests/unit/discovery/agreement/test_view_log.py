@@ -12,7 +12,7 @@ def view(number: int, *members: Member) -> View:
     return View("x", number, members or (A,))
 
 
-def test_it_keeps_the_last_views_and_gives_a_few_at_a_time() -> None:
+def test_recent_views_are_kept_and_returned_in_batches() -> None:
     log = ViewLog([view(1)])
     for number in range(2, 200):
         log.append(view(number))
@@ -25,14 +25,14 @@ def test_it_keeps_the_last_views_and_gives_a_few_at_a_time() -> None:
         log.append(view(199))
 
 
-def test_it_finds_forks() -> None:
+def test_forks_are_detected() -> None:
     log = ViewLog([view(1), view(2, A, B)])
     assert not log.forked(view(2, A, B))
     assert not log.forked(view(3))
     assert log.forked(view(2, A))
 
 
-def test_it_knows_who_has_been_a_member() -> None:
+def test_former_members_are_remembered() -> None:
     log = ViewLog([view(1, A, B), view(2, A)])
     assert log.was_member(B.identity)
     assert log.was_member(("b", 1))

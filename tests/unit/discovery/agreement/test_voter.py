@@ -26,7 +26,7 @@ def settled() -> Voter:
     return Voter(LOCAL, VIEW, NOW - P)
 
 
-def test_it_promises_the_highest_ballot_and_refuses_lower_ones() -> None:
+def test_a_voter_promises_the_highest_ballot_and_refuses_lower_ones() -> None:
     voter = settled()
     assert voter.prepare(Prepare("x", 4, ballot(2), ())) == Promised("x", 4, ballot(2), None)
     assert voter.prepare(Prepare("x", 4, ballot(2), ())) == Promised("x", 4, ballot(2), None)
@@ -35,7 +35,7 @@ def test_it_promises_the_highest_ballot_and_refuses_lower_ones() -> None:
     assert voter.frozen == frozenset()
 
 
-def test_it_tells_what_it_has_accepted() -> None:
+def test_a_promise_reports_the_accepted_vote() -> None:
     voter = settled()
     assert voter.accept(accept(2), "a:1", (), NOW) == Accepted("x", 4, ballot(2))
     vote = Vote(ballot(2), SAME)
@@ -43,7 +43,7 @@ def test_it_tells_what_it_has_accepted() -> None:
     assert voter.record(7) == Record(7, VIEW, ballot(3), vote)
 
 
-def test_a_promise_holds_an_acceptance_until_it_is_over() -> None:
+def test_an_acceptance_waits_for_the_lease_promise_to_expire() -> None:
     voter = settled()
     assert voter.renew(C.identity, (), NOW) is None
     assert voter.accept(accept(1, WITHOUT_C), "a:1", (), NOW) is None
@@ -64,7 +64,7 @@ def test_proof_and_release_void_a_promise() -> None:
         assert voter.accept(accept(1, WITHOUT_C, dead), "a:1", excused, NOW) == Accepted("x", 4, ballot(1))
 
 
-def test_it_renews_nobody_whom_it_was_asked_to_leave_out() -> None:
+def test_a_member_proposed_for_removal_is_not_renewed() -> None:
     voter = settled()
     voter.renew(C.identity, (), NOW)
     voter.accept(accept(1, WITHOUT_C), "a:1", (), NOW)
@@ -75,14 +75,14 @@ def test_it_renews_nobody_whom_it_was_asked_to_leave_out() -> None:
     assert voter.frozen == frozenset()
 
 
-def test_it_renews_nobody_once_it_has_accepted_anything() -> None:
+def test_no_lease_is_renewed_after_an_acceptance() -> None:
     voter = settled()
     voter.accept(accept(1), "a:1", (), NOW)
     assert voter.is_sealed
     assert voter.renew(A.identity, (), NOW) is Denial.SEALED
 
 
-def test_it_does_not_renew_the_dead() -> None:
+def test_dead_members_are_not_renewed() -> None:
     assert settled().renew(A.identity, {A.identity}, NOW) is Denial.PROVEN
 
 
@@ -97,7 +97,7 @@ def test_a_new_view_carries_promises_to_all_its_members() -> None:
     assert voter.accept(message, "a:1", (), NOW + P) == Accepted("x", 5, ballot(1))
 
 
-def test_after_a_restart_it_is_silent_for_a_promise() -> None:
+def test_a_restarted_voter_waits_for_one_promise_period() -> None:
     voter = Voter(LOCAL, VIEW, NOW)
     voter.restore(Record(7, VIEW, ballot(5), None), NOW)
     assert voter.prepare(Prepare("x", 4, ballot(4), ())) == Nack("x", 4, ballot(4), ballot(5), ())

@@ -40,7 +40,7 @@ def founds(one: Agreement, until: float) -> bool:
     return any(isinstance(effect, InstallView) for effect in effects)
 
 
-def test_a_voter_without_a_majority_names_whom_it_misses_and_the_way_out() -> None:
+def test_a_voter_without_a_majority_names_the_missing_voters_and_the_remedy() -> None:
     one = core(Record(9, VIEW))
     seen = one.waiting_reason(NOW)
     assert [(member.id, member.address) for member in seen.view.members] == [("m", "m:2"), ("b", "b:1"), ("c", "c:1")]
@@ -52,7 +52,7 @@ def test_a_voter_without_a_majority_names_whom_it_misses_and_the_way_out() -> No
     assert one.waiting_reason(NOW).view.members[-1].address == "c:2"
 
 
-def test_who_serves_waits_for_nothing() -> None:
+def test_a_serving_node_has_no_waiting_reason() -> None:
     one = core(founding=Founding(has_discovery=False))
     effects = one.tick(NOW)
     for effect in effects:
@@ -72,7 +72,7 @@ def test_who_serves_waits_for_nothing() -> None:
         (Founding(), "replies from other nodes"),
     ],
 )
-def test_who_is_in_no_view_says_what_would_bring_it_into_one(founding: Founding, phrase: str) -> None:
+def test_a_node_without_a_view_reports_what_it_needs_to_join(founding: Founding, phrase: str) -> None:
     seen = core(founding=founding).waiting_reason(NOW)
     assert phrase in seen.waits_for
     assert seen.view == View("", 0, (ME,))
@@ -99,7 +99,7 @@ def test_an_operator_ends_the_wait_for_a_cluster_without_a_majority() -> None:
     assert one.lineage == VIEW.lineage
 
 
-def test_a_wait_is_told_after_a_while_and_seldom_again() -> None:
+def test_a_wait_is_logged_after_a_delay_and_rarely_repeated() -> None:
     throttle = LogThrottle(5.0)
     waits, other = WaitingReason(VIEW, "b"), WaitingReason(VIEW, "b and c")
     assert [throttle.due(waits, at) for at in (0.0, 4.9, 5.0, 6.0)] == ["", "", "b", ""]

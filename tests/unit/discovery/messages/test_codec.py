@@ -58,7 +58,7 @@ ME = Claim("me", "h:1", 5)
 
 
 @given(envelopes)
-def test_what_is_encoded_comes_back(envelope: Envelope) -> None:
+def test_messages_round_trip(envelope: Envelope) -> None:
     codec = Codec("shop")
     assert codec.decode(codec.encode(envelope)) == envelope
 

@@ -29,13 +29,13 @@ def test_a_class_is_shared_by_those_that_host_it() -> None:
     assert all(owners[partition] == "a" for partition in bits_of(shares["a"]["Cart"]))
 
 
-def test_who_leaves_owns_nothing() -> None:
+def test_a_leaving_member_owns_nothing() -> None:
     seen = view(member("a", "Cart", leaving=True), member("b", "Cart"))
     assert Groups().shares_of(seen, "a") == {}
     assert Groups().shares_of(seen, "b") == {"Cart": ALL}
 
 
-def test_classes_that_travel_have_a_share_for_each_wish_of_labels() -> None:
+def test_classes_sent_by_value_have_a_share_per_label_requirement() -> None:
     groups = Groups()
     changes: list[str] = []
     groups.changed = lambda: changes.append("changed")
@@ -61,6 +61,6 @@ def test_without_hosts_there_are_no_owners() -> None:
     assert share_of((), "a") == 0
 
 
-def test_the_digest_tells_what_ownership_rests_on() -> None:
+def test_the_digest_covers_the_inputs_of_ownership() -> None:
     assert digest_of("majority") == digest_of("majority")
     assert digest_of("majority") != digest_of("static:3")

@@ -57,14 +57,14 @@ def settled() -> Handoff:
     return core
 
 
-def test_alone_everything_opens_at_once() -> None:
+def test_a_single_member_opens_all_partitions_at_once() -> None:
     core = handoff()
     assert opened(core.install(view(1, ME), ME.identity, NOW)) == [0, 1, 2, 3]
     assert core.held == 0
     assert core.next_deadline() == float("inf")
 
 
-def test_nothing_opens_before_every_other_member_has_said_that_nothing_of_it_is_left_there() -> None:
+def test_a_partition_opens_only_after_all_other_members_report_it_drained() -> None:
     core = handoff()
     assert core.install(view(2, ME, B, C), ME.identity, NOW) == [
         Tell(B, Drained("x", 2, 1, 0)),
@@ -80,7 +80,7 @@ def test_nothing_opens_before_every_other_member_has_said_that_nothing_of_it_is_
     assert opened(drained(core, C, 3, held=0, seq=3)) == [3]
 
 
-def test_no_word_of_the_dead_is_needed() -> None:
+def test_dead_members_need_not_report() -> None:
     core = handoff()
     core.install(view(2, ME, B, C), ME.identity, NOW)
     drained(core, B, 2)
@@ -89,7 +89,7 @@ def test_no_word_of_the_dead_is_needed() -> None:
     assert handoff().excuse([C.identity]) == []
 
 
-def test_what_stays_goes_on_and_what_is_lost_drains() -> None:
+def test_kept_partitions_stay_open_and_lost_ones_drain() -> None:
     core = settled()
     effects = core.install(view(2, ME, B, C), ME.identity, NOW)
     assert Tell(C, Drained("x", 2, 2, 0b100)) in effects
@@ -100,14 +100,14 @@ def test_what_stays_goes_on_and_what_is_lost_drains() -> None:
     assert places(core)[2] is Place.REMOTE
 
 
-def test_what_is_lost_and_empty_is_gone_at_once() -> None:
+def test_an_empty_lost_partition_is_released_at_once() -> None:
     core = settled()
     core.shares["Cart"].leave(2)
     assert Tell(C, Drained("x", 2, 2, 0)) in core.install(view(2, ME, B, C), ME.identity, NOW)
     assert places(core)[2] is Place.REMOTE
 
 
-def test_what_comes_back_while_it_drains_opens_anew() -> None:
+def test_a_partition_regained_while_draining_reopens() -> None:
     core = settled()
     core.install(view(2, ME, B, C), ME.identity, NOW)
     core.install(view(3, ME, B), ME.identity, NOW)
@@ -117,7 +117,7 @@ def test_what_comes_back_while_it_drains_opens_anew() -> None:
     assert opened(core.emptied(NOW)) == [2]
 
 
-def test_what_has_not_opened_yet_is_given_up_again() -> None:
+def test_an_unopened_partition_can_be_lost_again() -> None:
     core = settled()
     core.install(view(2, ME, B, C), ME.identity, NOW)
     core.install(view(3, ME, B), ME.identity, NOW)
@@ -147,7 +147,7 @@ def test_a_slow_turn_of_one_class_keeps_the_slice_of_another_closed() -> None:
     assert opened(drained(core, B, 2, held=0b1)) == [2]
 
 
-def test_a_word_is_repeated_until_it_is_seen() -> None:
+def test_a_drained_report_is_repeated_until_acknowledged() -> None:
     core = handoff()
     core.install(view(2, ME, B, C), ME.identity, NOW)
     due = core.next_deadline()
@@ -163,7 +163,7 @@ def test_a_word_is_repeated_until_it_is_seen() -> None:
     assert core.next_deadline() == float("inf")
 
 
-def test_a_word_that_is_ahead_is_kept_for_the_view_that_names_its_sender() -> None:
+def test_an_early_report_is_kept_for_the_view_with_its_sender() -> None:
     core = settled()
     assert drained(core, C, 2) == []
     effects = core.install(view(2, ME, B, C), ME.identity, NOW)
@@ -171,13 +171,13 @@ def test_a_word_that_is_ahead_is_kept_for_the_view_that_names_its_sender() -> No
     assert opened(drained(core, B, 2, seq=2)) == [3]
 
 
-def test_words_of_other_lineages_and_before_the_first_view_count_for_nothing() -> None:
+def test_reports_of_other_lineages_and_before_the_first_view_are_ignored() -> None:
     assert drained(handoff(), B, 1) == []
     core = settled()
     assert core.receive(Drained("other", 9, 9, 0), B.identity) == []
 
 
-def test_a_word_to_a_newcomer_that_comes_before_its_first_view_is_kept() -> None:
+def test_a_newcomer_keeps_a_report_that_precedes_its_first_view() -> None:
     core = handoff()
     assert drained(core, B, 2) == []
     core.receive(Drained("other", 9, 9, 0), C.identity)

@@ -53,11 +53,11 @@ class Seat(NamedTuple):
 
 
 @pytest.mark.parametrize(("key", "expected"), GOLDEN_KEYS)
-def test_hash_of_a_key_is_what_it_always_was(key: Key, expected: int) -> None:
+def test_key_hashes_match_the_golden_values(key: Key, expected: int) -> None:
     assert key_hash("shop:Cart", key) == expected
 
 
-def test_owners_are_what_they_always_were() -> None:
+def test_owners_match_the_golden_values() -> None:
     owners = "".join(Ring(["a", "b", "c"]).owners)
     assert (
         hashlib.sha256(owners.encode()).hexdigest()
@@ -120,7 +120,7 @@ def test_single_node_owns_everything() -> None:
     assert set(Ring(["only"]).owners) == {"only"}
 
 
-def test_ring_of_nobody_is_refused() -> None:
+def test_an_empty_ring_is_refused() -> None:
     with pytest.raises(ValueError, match="at least one node"):
         Ring([])
 
@@ -175,7 +175,7 @@ def test_of_equal_distances_the_lower_id_owns(monkeypatch: pytest.MonkeyPatch) -
     assert set(Ring(["b", "c", "d"]).owners) == {"b"}
 
 
-def test_what_is_foreseen_is_not_computed_with_the_ring() -> None:
+def test_precomputed_nodes_are_not_computed_again() -> None:
     precompute_node("a node that comes")
     before = _reach.cache_info().misses
     assert set(Ring(["a node that comes"]).owners) == {"a node that comes"}

@@ -101,7 +101,7 @@ def test_nothing_begins_in_a_partition_that_was_seen_empty(at: int, is_loop_firs
     assert share.drained == 0b1
 
 
-def test_the_same_search_finds_the_mistake() -> None:
+def test_the_interleaving_search_finds_a_planted_race() -> None:
     found: list[int] = []
     for at in range(8):
         share = a_share(Careless)

@@ -17,7 +17,7 @@ def dials(core: Contacts, until: float) -> list[float]:
     return times
 
 
-def test_what_is_found_is_dialled_at_once_then_with_growing_pauses_for_ever() -> None:
+def test_a_found_address_is_dialled_at_once_and_then_with_backoff() -> None:
     core = contacts()
     core.found("a:1", 10.0)
     assert core.tick(10.0) == [Dial("a:1")]
@@ -45,7 +45,7 @@ def test_a_seed_that_turns_out_to_be_this_node_is_dialled_no_more() -> None:
     assert len(core) == 0
 
 
-def test_an_answer_ends_the_hurry() -> None:
+def test_an_answer_slows_dialling_to_the_redial_interval() -> None:
     core = contacts()
     core.found("a:1", 10.0)
     core.tick(10.0)
@@ -75,7 +75,7 @@ def test_the_dead_are_dialled_for_a_day_unless_discovery_shows_them() -> None:
     assert len(core) == 1
 
 
-def test_what_is_withdrawn_is_dialled_no_more() -> None:
+def test_a_withdrawn_address_is_no_longer_dialled() -> None:
     core = contacts()
     core.found("a:1", 10.0)
     core.gone("a:1")
@@ -83,7 +83,7 @@ def test_what_is_withdrawn_is_dialled_no_more() -> None:
     assert core.tick(10.0) == []
 
 
-def test_where_a_member_was_lost_is_dialled_on_though_the_announcement_is_withdrawn() -> None:
+def test_a_lost_members_address_is_dialled_even_after_withdrawal() -> None:
     core = contacts()
     core.found("a:1", 10.0)
     core.remember("a:1", 20.0)

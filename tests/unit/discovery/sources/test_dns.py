@@ -13,7 +13,7 @@ from ringcast.discovery.sources.dns import Dns
 from ringcast.discovery.sources.source import Announcement
 
 
-async def test_a_name_that_shows_nobody_is_warned_of_with_what_a_service_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_name_without_addresses_logs_a_warning_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     looked_up = asyncio.Event()
 
     async def nobody(*_: Any) -> Any:

@@ -43,7 +43,7 @@ def test_the_id_is_made_once(reopened: Callable[[], Disk]) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"two words", b"\xff\xfe", b"x" * 33, b"../up"])
-def test_what_is_no_id_is_not_taken_for_one(reopened: Callable[[], Disk], content: bytes) -> None:
+def test_an_invalid_id_is_rejected(reopened: Callable[[], Disk], content: bytes) -> None:
     reopened().write("node", content)
     with pytest.raises(ConfigError, match=r"holds no node's id.*data_dir"):
         Archive(reopened())
@@ -108,7 +108,7 @@ def test_a_node_does_not_start_where_it_cannot_write_and_says_what_to_do() -> No
     assert archive.begin(1000) == Record(1000)
 
 
-def test_after_a_failure_nothing_of_it_is_left_and_the_record_before_counts() -> None:
+def test_a_failed_write_leaves_the_previous_record_and_no_debris() -> None:
     disk = Failing()
     archive = Archive(disk)
     archive.save(RECORD)
@@ -139,7 +139,7 @@ def test_a_folder_that_comes_back_empty_is_made_anew_and_another_nodes_is_left_a
         archive.save(Record(9))
 
 
-def test_one_process_at_a_time_has_it(reopened: Callable[[], Disk]) -> None:
+def test_the_folder_is_locked_by_one_process_at_a_time(reopened: Callable[[], Disk]) -> None:
     one, two = Archive(reopened()), Archive(reopened())
     one.claim()
     with pytest.raises(ConfigError, match="in use by another process"):
@@ -152,7 +152,7 @@ def test_one_process_at_a_time_has_it(reopened: Callable[[], Disk]) -> None:
     two.release()
 
 
-def test_what_was_saved_outlasts_a_crash_and_what_was_not_is_the_record_before() -> None:
+def test_a_crash_leaves_the_last_saved_record() -> None:
     seen: set[int] = set()
     for seed in range(100):
         disk = VirtualDisk(rng := random.Random(seed))

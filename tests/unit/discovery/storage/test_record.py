@@ -11,11 +11,11 @@ FULL = Record(9, VIEW, Ballot(4, "b", 2), Vote(Ballot(3, "a", 7), VIEW))
 
 
 @pytest.mark.parametrize("record", [Record(1), FULL])
-def test_what_was_written_is_read(record: Record) -> None:
+def test_a_record_round_trips(record: Record) -> None:
     assert decode_record(encode_record(record)) == record
 
 
-def test_what_is_damaged_is_not_taken_for_nothing() -> None:
+def test_a_damaged_record_is_not_read_as_empty() -> None:
     data = encode_record(FULL)
     for damaged in (b"", data[:-1], data[:40] + b"\0" + data[41:], b"\0" + data[1:]):
         with pytest.raises(ValueError, match="damaged"):

@@ -64,7 +64,7 @@ class Bench:
             await asyncio.gather(*self.tasks)
 
 
-async def test_what_waits_for_a_record_leaves_when_it_is_on_disk() -> None:
+async def test_messages_are_sent_once_their_record_is_on_disk() -> None:
     bench = Bench()
     bench.recorder.write(Record(1), [word(1)])
     assert bench.written == []
@@ -75,7 +75,7 @@ async def test_what_waits_for_a_record_leaves_when_it_is_on_disk() -> None:
     assert bench.written[1:] == [(2, [])]
 
 
-async def test_a_record_that_was_not_begun_gives_way_and_nothing_that_waited_is_lost() -> None:
+async def test_a_queued_record_is_replaced_without_losing_its_messages() -> None:
     bench = Bench()
     bench.disk.may_sync.clear()
     bench.recorder.write(Record(1), [word(1)])
@@ -105,7 +105,7 @@ def fail() -> None:
     raise OSError("no space left")
 
 
-async def test_a_disk_that_fails_lets_nothing_go_and_is_tried_again() -> None:
+async def test_a_failed_write_releases_no_message_and_is_retried() -> None:
     bench = Bench()
     bench.recorder.write(Record(1), [])
     await bench.done()
@@ -119,7 +119,7 @@ async def test_a_disk_that_fails_lets_nothing_go_and_is_tried_again() -> None:
     assert bench.written == [(1, []), (3, [word(3)])]
 
 
-async def test_what_was_asked_for_while_a_write_failed_goes_with_it() -> None:
+async def test_writes_queued_behind_a_failed_write_fail_too() -> None:
     bench = Bench()
     bench.disk.on_sync = fail
     bench.disk.may_sync.clear()

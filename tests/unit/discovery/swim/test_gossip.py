@@ -14,7 +14,7 @@ def test_limit_grows_with_the_logarithm_of_the_cluster() -> None:
     assert [retransmit_limit(n, 4) for n in (1, 9, 10, 99, 100)] == [4, 4, 8, 8, 12]
 
 
-def test_each_piece_is_told_up_to_the_limit() -> None:
+def test_each_claim_is_gossiped_up_to_the_limit() -> None:
     queue = GossipQueue()
     queue.push(claim("a"))
     assert queue.take(PLENTY, limit=2) == (claim("a"),)
@@ -24,7 +24,7 @@ def test_each_piece_is_told_up_to_the_limit() -> None:
     assert queue.take(PLENTY, limit=2) == ()
 
 
-def test_newer_news_replaces_older_and_is_told_anew() -> None:
+def test_a_newer_claim_replaces_the_older_and_resets_its_count() -> None:
     queue = GossipQueue()
     queue.push(claim("a", 1))
     queue.take(PLENTY, limit=2)
@@ -32,7 +32,7 @@ def test_newer_news_replaces_older_and_is_told_anew() -> None:
     assert [queue.take(PLENTY, limit=2) for _ in range(3)] == [(claim("a", 2),), (claim("a", 2),), ()]
 
 
-def test_least_told_goes_first_then_newest_and_what_does_not_fit_waits() -> None:
+def test_claims_are_sent_least_sent_first_then_newest_within_the_budget() -> None:
     queue = GossipQueue()
     queue.push(claim("old"))
     queue.take(PLENTY, limit=5)
@@ -43,7 +43,7 @@ def test_least_told_goes_first_then_newest_and_what_does_not_fit_waits() -> None
     assert queue.take(PLENTY, limit=5) == (claim("b"), claim("a"), claim("old"))
 
 
-def test_what_is_dropped_is_told_no_more() -> None:
+def test_a_dropped_claim_is_no_longer_gossiped() -> None:
     queue = GossipQueue()
     queue.push(claim("a"))
     queue.drop("a")

@@ -77,13 +77,13 @@ def said(effects: Iterable[Effect], kind: type[Message]) -> list[SendUdp | Send]
     return [effect for effect in effects if isinstance(effect, SendUdp | Send) and isinstance(effect.message, kind)]
 
 
-def test_alone_it_probes_and_says_nothing() -> None:
+def test_a_single_node_sends_nothing() -> None:
     bench = Bench()
     assert bench.run(START + 60) == []
     assert bench.swim.claims() == (ME,)
 
 
-def test_whoever_speaks_is_learned_and_acknowledged_the_same_way() -> None:
+def test_a_sender_is_learned_and_acknowledged_over_the_same_transport() -> None:
     bench = Bench()
     effects = bench.hear("a", Ping(7, "me"))
     assert changes(effects) == [claim("a")]
@@ -210,7 +210,7 @@ def test_a_failed_probe_of_a_suspect_counts_as_one_more_accuser() -> None:
     assert bench.status("d") is Status.DEAD
 
 
-def test_a_suspect_is_cleared_by_its_own_word_only() -> None:
+def test_only_a_refutation_clears_a_suspect() -> None:
     bench = Bench("a", "b")
     bench.hear("a", Gossip(), claim("b", Status.SUSPECT, by="a"))
     # An ack alone is not a refutation, but the suspect is told about the suspicion.
@@ -235,7 +235,7 @@ def test_suspicion_of_this_node_is_refuted() -> None:
     assert bench.swim.me in told
 
 
-def test_its_own_death_is_refuted_as_suspicion_is_and_changes_nothing_else() -> None:
+def test_a_node_refutes_its_own_death_like_a_suspicion() -> None:
     bench = Bench("a", "b")
     bench.hear("a", Gossip(), claim("b", Status.DEAD))
     death = replace(ME, status=Status.DEAD, accuser="a")
@@ -250,13 +250,13 @@ def test_its_own_death_is_refuted_as_suspicion_is_and_changes_nothing_else() -> 
     assert bench.swim.me.supersedes(death)
 
 
-def test_a_goodbye_that_it_never_said_is_ignored() -> None:
+def test_a_false_goodbye_about_this_node_is_ignored() -> None:
     bench = Bench("a")
     assert bench.hear("a", Gossip(), replace(ME, status=Status.LEFT)) == []
     assert bench.swim.me == ME
 
 
-def test_of_a_later_run_of_itself_it_tells_and_goes_on_as_whom_it_is_told() -> None:
+def test_a_later_run_of_this_node_is_reported_and_a_new_incarnation_gossiped() -> None:
     bench = Bench("a")
     later = replace(ME, incarnation=9_000_000, status=Status.SUSPECT)
     assert bench.hear("a", Gossip(), later) == [Changed(later, None)]
@@ -271,7 +271,7 @@ def test_of_a_later_run_of_itself_it_tells_and_goes_on_as_whom_it_is_told() -> N
     assert bench.swim.me in told
 
 
-def test_the_dead_who_speak_are_shown_their_death_and_live_by_their_own_word_only() -> None:
+def test_a_dead_sender_learns_of_its_death_and_revives_only_by_refuting() -> None:
     bench = Bench("a", "b", "c")
     bench.hear("a", Gossip(), claim("b", Status.DEAD), claim("c", Status.DEAD))
     effects = bench.hear("b", Ping(7, "me"))
@@ -286,7 +286,7 @@ def test_the_dead_who_speak_are_shown_their_death_and_live_by_their_own_word_onl
     assert changes(bench.hear(reborn, Gossip())) == [reborn]
 
 
-def test_who_has_said_goodbye_stays_gone_in_that_run() -> None:
+def test_a_goodbye_is_final_for_its_run() -> None:
     bench = Bench("a", "b")
     bench.hear("a", Gossip(), claim("b", Status.LEFT))
     assert changes(bench.hear(claim("b", refutation=7), Gossip())) == []
@@ -307,7 +307,7 @@ def test_an_earlier_run_that_speaks_is_shown_the_later_one_if_that_is_gone() -> 
     assert bench.hear(early, Exchange(False)) == []
 
 
-def test_what_an_earlier_run_says_is_ignored() -> None:
+def test_claims_of_an_earlier_run_are_ignored() -> None:
     bench = Bench("b")
     late = claim("a", incarnation=5)
     bench.hear(late, Gossip())
@@ -356,7 +356,7 @@ def test_two_sides_that_buried_each_other_revive_each_other() -> None:
     assert (one.swim.me.incarnation, other.me.incarnation) == (ME.incarnation, 1)
 
 
-def test_who_was_declared_dead_hears_of_its_own_death_from_the_dead_and_of_nobody_elses() -> None:
+def test_a_dead_senders_claims_count_only_if_about_this_node() -> None:
     bench = Bench("a", "b")
     bench.hear("a", Gossip(), claim("b", Status.DEAD))
     told = (replace(ME, status=Status.DEAD), claim("a", Status.DEAD), claim("c"))
@@ -373,7 +373,7 @@ def test_an_exchange_is_answered_with_all_that_is_known() -> None:
     assert bench.hear("a", Exchange(False)) == []
 
 
-def test_all_is_exchanged_with_somebody_now_and_then() -> None:
+def test_the_full_state_is_exchanged_periodically() -> None:
     bench = Bench("a")
     times: list[float] = []
     while len(times) < 3:
@@ -400,7 +400,7 @@ def test_two_refusals_in_a_row_are_as_good_as_a_failed_probe() -> None:
     assert bench.swim.refused("unknown:1", bench.now) == []
 
 
-def test_a_word_between_two_refusals_clears_them() -> None:
+def test_a_message_between_two_refusals_resets_the_count() -> None:
     bench = Bench("a", "b")
     bench.swim.refused("a:1", bench.now)
     bench.hear("a", Gossip())
@@ -420,7 +420,7 @@ def test_a_lost_connection_is_looked_into_at_once() -> None:
     assert ping.address == "a:1"
 
 
-def test_who_answers_over_tcp_only_is_probed_so_with_one_warning_until_datagrams_return() -> None:
+def test_a_peer_without_udp_is_probed_over_tcp_with_one_warning() -> None:
     bench = Bench("a")
     effects: list[Effect] = []
 
@@ -447,7 +447,7 @@ def test_who_answers_over_tcp_only_is_probed_so_with_one_warning_until_datagrams
     assert bench.swim.health.score == 0
 
 
-def test_sleep_of_its_own_kills_nobody() -> None:
+def test_a_local_suspend_causes_no_false_deaths() -> None:
     bench = Bench("a", "b")
     bench.hear("b", PingRequest(40, "a", 1, "a:1"))
     bench.hear("a", Gossip(), claim("b", Status.SUSPECT, by="a"))

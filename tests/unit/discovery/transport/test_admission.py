@@ -22,7 +22,7 @@ LIMITS = Admission(pending=8, pending_each=3, rate=10, local_rate=100)
         ("no address", "others"),
     ],
 )
-def test_what_an_address_counts_as(host: str, origin: str) -> None:
+def test_addresses_are_grouped_for_rate_limiting(host: str, origin: str) -> None:
     assert origin_of(host) == origin
 
 
@@ -30,7 +30,7 @@ def taken(rates: Rates, origin: str, count: int, now: float, *, is_near: bool = 
     return sum(rates.takes(origin, is_near=is_near, now=now) for _ in range(count))
 
 
-def test_an_address_has_a_ration_that_fills_with_time() -> None:
+def test_each_address_has_a_token_bucket() -> None:
     rates = Rates(LIMITS)
     assert taken(rates, "a", 50, 0.0) == 20
     assert taken(rates, "a", 50, 0.0) == 0
@@ -40,7 +40,7 @@ def test_an_address_has_a_ration_that_fills_with_time() -> None:
     assert taken(rates, "near", 500, 0.0, is_near=True) == 200
 
 
-def test_addresses_are_forgotten_and_the_rest_share_one_ration(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_addresses_expire_and_the_overflow_shares_one_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "HOSTS_MAX", 10)
     monkeypatch.setattr(admission, "STRANGERS_AT_ONCE", 1000)
     rates = Rates(LIMITS)
@@ -54,7 +54,7 @@ def test_addresses_are_forgotten_and_the_rest_share_one_ration(monkeypatch: pyte
     assert len(rates) == 1
 
 
-def test_many_addresses_share_one_ration_which_members_do_not_need() -> None:
+def test_members_are_exempt_from_the_shared_rate_limit() -> None:
     rates = Rates(LIMITS)
     assert sum(taken(rates, f"host {n}", 5, 0.0) for n in range(100)) == STRANGERS_AT_ONCE
     assert taken(rates, "a member", 150, 0.0, is_near=True) == 150
@@ -62,7 +62,7 @@ def test_many_addresses_share_one_ration_which_members_do_not_need() -> None:
     assert taken(rates, "much later", 50, 1000.0) == 20
 
 
-def test_the_oldest_of_an_address_gives_way() -> None:
+def test_the_oldest_connection_of_an_address_is_evicted() -> None:
     pending = Pending[str](LIMITS)
     assert [pending.add(one, "a", is_near=False) for one in "1234"] == [None, None, None, "1"]
     assert pending.add("5", "b", is_near=False) is None
@@ -86,7 +86,7 @@ def test_strangers_have_half_of_the_places_and_members_the_others() -> None:
     assert len(pending) == 8
 
 
-def test_one_place_is_enough() -> None:
+def test_a_limit_of_one_pending_connection_works() -> None:
     pending = Pending[int](Admission(pending=1))
     assert pending.add(1, "a", is_near=False) is None
     assert pending.add(2, "b", is_near=False) == 1

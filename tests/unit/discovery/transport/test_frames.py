@@ -48,7 +48,7 @@ def test_the_limit_may_rise_between_two_frames() -> None:
     assert frames.take() == b"bc"
 
 
-def test_what_waits_can_be_looked_at() -> None:
+def test_buffered_bytes_can_be_inspected() -> None:
     frames = Frames(5)
     frames.add(b"\x16\x03")
     assert frames.starts_with(b"\x16")

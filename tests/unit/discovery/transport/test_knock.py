@@ -10,13 +10,13 @@ from ringcast.discovery.transport.knock import TOKEN_BYTES, Knocks, knock, knock
 TOKEN = bytes(range(TOKEN_BYTES))
 
 
-def test_a_knock_is_told_by_its_token() -> None:
+def test_a_knock_is_recognized_by_its_token() -> None:
     assert token_in(knock(TOKEN)) == TOKEN
     assert knocker(TOKEN) == (TOKEN.hex(), 0)
 
 
 @pytest.mark.parametrize("data", [b"", TOKEN, knock(TOKEN)[:-1], knock(TOKEN) + b"\0", b"\x00" + knock(TOKEN)])
-def test_other_bytes_are_none(data: bytes) -> None:
+def test_other_bytes_are_not_knocks(data: bytes) -> None:
     assert token_in(data) is None
 
 
@@ -27,7 +27,7 @@ def test_no_message_is_taken_for_a_knock_nor_a_knock_for_a_message() -> None:
     assert not isinstance(codec.decode(knock(TOKEN)), Envelope)
 
 
-def test_only_the_latest_are_remembered() -> None:
+def test_only_the_latest_tokens_are_remembered() -> None:
     knocks = Knocks()
     tokens = [number.to_bytes(TOKEN_BYTES, "big") for number in range(100)]
     for token in tokens:

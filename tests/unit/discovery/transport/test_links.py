@@ -170,7 +170,7 @@ async def test_frames_go_both_ways_over_one_link_and_each_end_is_known(is_encryp
             assert of_a.identity is of_b.identity is None
 
 
-async def test_nobody_there_is_a_refused_address_and_no_stranger() -> None:
+async def test_a_closed_port_counts_as_a_refused_dial_and_not_a_stranger() -> None:
     async with ends(trust_of("a"), trust_of("b")) as [a, b]:
         b.deafen()
         b.listener.close()
@@ -179,7 +179,7 @@ async def test_nobody_there_is_a_refused_address_and_no_stranger() -> None:
         assert (len(a.links), a.strangers) == (0, [])
 
 
-async def test_what_cannot_be_dialled_ends_quietly() -> None:
+async def test_an_undiallable_address_fails_quietly() -> None:
     async with ends(trust_of("a")) as [a]:
         a.links.send("nowhere.invalid:1", b"x")
         a.links.send("127.0.0.1", b"no port")
@@ -263,7 +263,7 @@ async def test_links_may_end_at_any_step_and_leave_nothing_open(is_encrypted: bo
     gc.collect()  # whatever was left open would warn now, and warnings are errors
 
 
-async def test_after_the_end_nothing_is_taken_and_nothing_dialled() -> None:
+async def test_closed_links_neither_accept_nor_dial() -> None:
     async with ends(trust_of("a"), trust_of("b")) as [a, b]:
         await a.links.close()
         a.say(b)
@@ -274,7 +274,7 @@ async def test_after_the_end_nothing_is_taken_and_nothing_dialled() -> None:
         assert (len(a.links), a.tasks) == (0, set())
 
 
-async def test_last_words_leave_before_the_links_end(is_encrypted: bool) -> None:
+async def test_pending_frames_are_flushed_before_closing(is_encrypted: bool) -> None:
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
         a.say(b, "goodbye")
         async with asyncio.timeout(LIMIT):
@@ -283,7 +283,9 @@ async def test_last_words_leave_before_the_links_end(is_encrypted: bool) -> None
         await b.until(lambda: [frame.split()[2] for frame in b.frames] == [b"goodbye"])
 
 
-async def test_who_takes_no_last_words_is_cut_off(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_does_not_read_at_shutdown_is_cut_off(
+    is_encrypted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(link_module, "CLOSE_TIMEOUT", 0.05)
     monkeypatch.setattr(link_module, "UNSENT_BYTES_MAX", 1 << 30)
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
@@ -305,7 +307,7 @@ async def test_who_takes_no_last_words_is_cut_off(is_encrypted: bool, monkeypatc
 # ---- limits ---------------------------------------------------------------------------------------
 
 
-async def test_who_proves_nothing_in_time_is_closed(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unauthenticated_connection_times_out(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 0.05)
     async with ends(trust_of("a", is_encrypted=is_encrypted)) as [a], raw(a) as connection:
         assert await closed(connection) == b""
@@ -332,7 +334,7 @@ async def test_half_a_frame_is_not_waited_for(is_encrypted: bool, monkeypatch: p
         await b.until(lambda: b.lost == [(b.by_link[0], Ending.SILENT)])
 
 
-async def test_a_frame_has_its_time_from_its_first_byte_and_silence_has_none(
+async def test_a_frames_timeout_starts_at_its_first_byte(
     is_encrypted: bool,
 ) -> None:
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
@@ -361,7 +363,7 @@ async def test_a_claimed_length_without_proof_closes_the_link_and_costs_nothing(
         assert a.links.broken == 1
 
 
-async def test_of_those_who_prove_nothing_the_oldest_gives_way(is_encrypted: bool) -> None:
+async def test_the_oldest_unauthenticated_connection_is_evicted(is_encrypted: bool) -> None:
     async with (
         ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b],
         contextlib.AsyncExitStack() as stack,
@@ -400,9 +402,7 @@ async def test_of_too_many_links_of_one_peer_the_oldest_is_closed(is_encrypted: 
         await a.until(lambda: a.lost == [(a.by_link[0], Ending.CLOSED_HERE)])
 
 
-async def test_nodes_of_one_limited_credential_have_so_many_links(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_links_per_limited_credential_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links_module, "LIMITED_MAX", 3)
     limited = issue(SECRET, "test", NODE, "edge", now=time.time(), ttl=600, allow=["Shop.*"])
     write_private(tmp_path / "credential", limited.render())
@@ -430,7 +430,7 @@ async def test_another_secret_is_named_by_both() -> None:
         assert b.frames == []
 
 
-async def test_who_is_refused_by_the_other_end_alone_is_told_so_too() -> None:
+async def test_a_one_sided_refusal_is_reported_to_the_dialler() -> None:
     """TLS 1.3 lets the dialler finish before the other end has looked at its certificate."""
     old, new = new_key(1), new_key(2)
     async with ends(trust_of("a", "test", new, old), trust_of("b", "test", old)) as [a, b]:
@@ -450,7 +450,7 @@ async def test_another_cluster_of_the_same_secret_is_named_by_both() -> None:
 
 
 @pytest.mark.parametrize("dialler_has_tls", [True, False])
-async def test_tls_and_none_do_not_meet_and_both_say_why(dialler_has_tls: bool) -> None:
+async def test_a_tls_mismatch_is_reported_at_both_ends(dialler_has_tls: bool) -> None:
     trusts = [trust_of("a", is_encrypted=dialler_has_tls), trust_of("b", is_encrypted=not dialler_has_tls)]
     async with ends(*trusts) as [a, b]:
         a.say(b)
@@ -518,7 +518,7 @@ async def test_a_handshake_that_was_begun_before_its_key_was_dropped_comes_too_l
         writer.transport.abort()
 
 
-async def test_last_words_are_not_waited_for_beyond_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_final_flush_has_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "UNSENT_BYTES_MAX", 1 << 30)
     async with ends(trust_of("a"), trust_of("b")) as [a, b]:
         a.say(b)

@@ -72,7 +72,7 @@ async def hung_up(connection: socket.socket) -> None:
             assert await asyncio.get_running_loop().sock_recv(connection, 1) == b""
 
 
-async def test_the_channel_decides_and_what_follows_is_left_for_the_taker(entrance: Entrance) -> None:
+async def test_the_preamble_selects_the_handler_and_later_bytes_stay_unread(entrance: Entrance) -> None:
     with entrance.knock(preamble(b"A") + b"more") as one, entrance.knock(preamble(b"M")):
         await entrance.until(lambda: len(entrance.taken) == 2)
         by_channel = {channel: connection for connection, channel in entrance.taken}
@@ -94,13 +94,13 @@ async def test_a_preamble_may_come_in_pieces(entrance: Entrance) -> None:
 
 
 @pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n", b"\0" * 8, b"RCST\x02M\0\0", b"RCST\x01M\0\1"])
-async def test_who_says_something_else_is_closed(entrance: Entrance, said: bytes) -> None:
+async def test_a_wrong_preamble_closes_the_connection(entrance: Entrance, said: bytes) -> None:
     with entrance.knock(said) as connection:
         await hung_up(connection)
         assert (entrance.taken, entrance.port.strangers) == ([], 1)
 
 
-async def test_who_ends_before_it_has_said_enough_is_closed(entrance: Entrance) -> None:
+async def test_a_truncated_preamble_closes_the_connection(entrance: Entrance) -> None:
     with entrance.knock(b"RCST") as connection:
         connection.shutdown(socket.SHUT_WR)
         await hung_up(connection)
@@ -108,9 +108,7 @@ async def test_who_ends_before_it_has_said_enough_is_closed(entrance: Entrance) 
 
 
 @pytest.mark.parametrize("admission", [Admission(timeout=0.05)])
-async def test_without_a_descriptor_left_it_tries_again_a_little_later(
-    entrance: Entrance, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_accept_is_retried_when_descriptors_run_out(entrance: Entrance, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(port_module, "_ACCEPT_PAUSE", 0.01)
     refusals = [OSError(errno.EMFILE, "too many"), OSError(errno.EMFILE, "too many"), ConnectionAbortedError()]
     accept = socket.socket.accept
@@ -127,7 +125,7 @@ async def test_without_a_descriptor_left_it_tries_again_a_little_later(
 
 
 @pytest.mark.parametrize("steps", range(4))
-async def test_it_may_be_closed_at_any_step_and_leaves_nothing_open(entrance: Entrance, steps: int) -> None:
+async def test_closing_at_any_step_leaks_no_socket(entrance: Entrance, steps: int) -> None:
     with entrance.knock(b"RC"):
         for _ in range(steps):
             await asyncio.sleep(0)
@@ -138,7 +136,7 @@ async def test_it_may_be_closed_at_any_step_and_leaves_nothing_open(entrance: En
 
 
 @pytest.mark.parametrize("admission", [Admission(local_rate=3)])
-async def test_more_than_its_ration_is_closed_unread(entrance: Entrance) -> None:
+async def test_connections_over_the_rate_limit_are_closed_unread(entrance: Entrance) -> None:
     with contextlib.ExitStack() as stack:
         knocks = [stack.enter_context(entrance.knock(preamble(b"M"))) for _ in range(8)]
         await entrance.until(lambda: len(entrance.taken) == 6)

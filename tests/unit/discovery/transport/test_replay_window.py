@@ -24,7 +24,7 @@ def test_within_the_window_each_number_passes_once_in_any_order(
 
 
 @given(st.lists(st.integers(0, 3 * WINDOW_SIZE) | st.integers(0, 2**64 - 1)))
-def test_it_agrees_with_one_that_remembers_everything(numbers: list[int]) -> None:
+def test_the_window_agrees_with_an_unbounded_model(numbers: list[int]) -> None:
     window = Window()
     seen: set[int] = set()
     for number in numbers:
@@ -34,14 +34,14 @@ def test_it_agrees_with_one_that_remembers_everything(numbers: list[int]) -> Non
             seen.add(number)
 
 
-def test_what_is_older_than_the_window_is_refused_though_it_never_came() -> None:
+def test_an_unseen_number_older_than_the_window_is_refused() -> None:
     window = Window()
     assert accept(window, 5000)
     assert not window.is_new(5000 - WINDOW_SIZE)
     assert window.is_new(5000 - WINDOW_SIZE + 1)
 
 
-def test_asking_marks_nothing() -> None:
+def test_checking_a_number_does_not_mark_it() -> None:
     window = Window()
     assert window.is_new(7)
     assert window.is_new(7)

@@ -24,7 +24,7 @@ recipients = st.tuples(st.text(min_size=1, max_size=25), st.integers(0, 2**63 - 
 
 
 @given(payloads, recipients)
-def test_the_recipient_opens_it_once(data: bytes, recipient: tuple[str, int]) -> None:
+def test_the_recipient_opens_a_datagram_once(data: bytes, recipient: tuple[str, int]) -> None:
     sealed = seal().seal(data, *recipient)
     assert len(sealed) == len(data) + OVERHEAD_BYTES_MAX
     receiver = seal(2)
@@ -66,17 +66,17 @@ def test_random_bytes_are_refused(data: bytes) -> None:
 
 
 @given(recipients, recipients)
-def test_nobody_else_can_open_it(recipient: tuple[str, int], other: tuple[str, int]) -> None:
+def test_other_nodes_cannot_open_a_datagram(recipient: tuple[str, int], other: tuple[str, int]) -> None:
     opened = seal(2).open(seal().seal(b"hello", *recipient), *other)
     assert opened == (b"hello" if recipient == other else Unopened.UNSEALED)
 
 
-def test_the_same_node_after_a_restart_opens_nothing_of_before() -> None:
+def test_a_restarted_node_refuses_earlier_datagrams() -> None:
     captured = [seal().seal(b"hello", *ME) for _ in range(3)]
     assert {seal(3).open(datagram, "me", ME[1] + 1) for datagram in captured} == {Unopened.UNSEALED}
 
 
-def test_what_is_older_than_the_window_is_refused() -> None:
+def test_a_datagram_older_than_the_window_is_refused() -> None:
     sender, receiver = seal(), seal(2)
     late, *_, in_time, newest = [sender.seal(b"hello", *ME) for _ in range(WINDOW_SIZE + 1)]
     assert receiver.open(newest, *ME) == b"hello"
@@ -84,7 +84,7 @@ def test_what_is_older_than_the_window_is_refused() -> None:
     assert receiver.open(late, *ME) is Unopened.REPLAYED
 
 
-def test_a_forged_counter_or_start_does_not_stop_what_is_true() -> None:
+def test_a_forged_counter_or_start_does_not_block_valid_datagrams() -> None:
     sender, receiver = seal(), seal(2)
     first, second = sender.seal(b"first", *ME), sender.seal(b"second", *ME)
     assert receiver.open(first, *ME) == b"first"
@@ -129,7 +129,7 @@ def test_a_counter_that_would_wrap_is_refused() -> None:
             sender.seal(b"one too many", *ME)
 
 
-def test_at_the_bound_the_longest_silent_gives_way_and_can_never_be_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_longest_silent_sender_is_evicted_and_cannot_be_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STARTS_MAX", 3)
     receiver, senders = seal(99), {number: seal(number) for number in range(1, 9)}
     captured = {number: [sender.seal(b"hello", *ME) for _ in range(3)] for number, sender in senders.items()}

@@ -133,14 +133,14 @@ class Clerk(Actor):
         return await others[0].through(others[1:], counter)  # type: ignore[no-any-return]
 
 
-async def test_a_turn_that_asks_another_actor_goes_on_as_it_was(place: Place) -> None:
+async def test_a_nested_ask_leaves_the_calling_turn_unchanged(place: Place) -> None:
     clerk, counter = place.node.ref(Clerk, "c"), place.node.ref(Counter, "n")
     for round in range(3):
         before = 103 * round
         assert await clerk.sum(counter, 1, -1, 101, 1) == [before + 1, "as asked", before + 102, before + 103]
 
 
-async def test_what_a_turn_asks_does_not_overtake_what_it_has_told(place: Place) -> None:
+async def test_a_turns_ask_does_not_overtake_its_tell(place: Place) -> None:
     clerk, counter = place.node.ref(Clerk, "c"), place.node.ref(Counter, "n")
     assert await clerk.sum(counter, 1) == [1]
     assert await clerk.tell_and_ask(counter) == 4
@@ -177,7 +177,7 @@ async def test_a_handler_that_only_moves_values_fails_as_any_other(place: Place)
         assert await till.notes() == ["one"]
 
 
-async def test_what_it_returns_and_keeps_is_shared_with_nobody(place: Place) -> None:
+async def test_a_handlers_result_and_state_are_isolated(place: Place) -> None:
     till = place.node.ref(Till, "a")
     kept = ["one"]
     await till.keep(kept)
@@ -233,7 +233,7 @@ async def test_a_runner_that_is_spent_is_gone_without_the_collector(here: Place)
         gc.enable()
 
 
-async def test_what_a_handler_returned_is_not_kept(here: Place) -> None:
+async def test_a_handlers_result_is_not_retained(here: Place) -> None:
     till = here.node.ref(Till, "a")
     await till.note("one")
     await till.notes_so_far()

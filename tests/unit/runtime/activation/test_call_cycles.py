@@ -95,14 +95,14 @@ async def refs(request: pytest.FixtureRequest) -> AsyncIterator[list[Ring]]:
             yield [one.ref(Ring, key) for key in (on_one[0], on_two[0], on_one[1])]
 
 
-async def test_chains_that_do_not_come_back_are_fine(refs: list[Ring]) -> None:
+async def test_chains_without_cycles_succeed(refs: list[Ring]) -> None:
     a, b, c = refs
     assert await a.go(b, c) == "end"
     assert list(await asyncio.gather(a.go(b, c), b.go(c), c.go())) == ["end"] * 3
 
 
 @pytest.mark.parametrize("way", [(0, 0), (0, 1, 0), (0, 1, 2, 0), (2, 0, 1, 0), (0, 1, 2, 1)], ids=str)
-async def test_a_chain_that_comes_back_is_told_at_once(refs: list[Ring], way: tuple[int, ...]) -> None:
+async def test_a_call_cycle_fails_at_once(refs: list[Ring], way: tuple[int, ...]) -> None:
     async with asyncio.timeout(3):
         error = await raised(refs[way[0]].go(*(refs[n] for n in way[1:])))
     assert isinstance(error, CallCycle)
@@ -113,7 +113,7 @@ async def test_a_chain_that_comes_back_is_told_at_once(refs: list[Ring], way: tu
     assert await refs[way[0]].go() == "end"
 
 
-async def test_read_only_handlers_are_no_exception(refs: list[Ring]) -> None:
+async def test_read_only_handlers_also_detect_cycles(refs: list[Ring]) -> None:
     a, b, _ = refs
     assert isinstance(await raised(a.read(b, a)), CallCycle)
     assert await a.read(b) == "read"

@@ -187,7 +187,7 @@ async def test_fields_of_an_exception_travel(place: Place) -> None:
     ("kind", "name"),
     [("cancelled", "CancelledError"), ("foreign", "CancelledError")],
 )
-async def test_what_cannot_be_rebuilt_is_a_remote_error(place: Place, kind: str, name: str) -> None:
+async def test_an_exception_that_cannot_be_rebuilt_becomes_a_remote_error(place: Place, kind: str, name: str) -> None:
     faulty = place.node.ref(Faulty, "f")
     error = await raised(faulty.fail(kind))
     assert isinstance(error, RemoteError)
@@ -207,13 +207,13 @@ async def test_stop_iteration_is_what_python_makes_of_it(place: Place) -> None:
     assert isinstance(await raised(place.node.ref(Faulty, "f").fail("stop")), RuntimeError)
 
 
-async def test_a_class_that_only_pickle_can_carry_may_take_what_it_likes(place: Place) -> None:
+async def test_a_pickled_exception_may_have_any_constructor(place: Place) -> None:
     error: Any = await raised(place.node.ref(Faulty, "f").fail("local, odd"))
     assert type(error).__name__ == "Odd"
     assert (str(error), error.code) == ("7 odd", 7)
 
 
-async def test_a_class_that_only_pickle_can_carry_is_a_remote_error_without() -> None:
+async def test_without_pickle_a_pickle_only_exception_becomes_a_remote_error() -> None:
     for where in (LOCAL, REMOTE):
         async with a_place(where, pickle=False) as place:
             error = await raised(place.node.ref(Faulty, "f").fail("local"))
@@ -290,7 +290,7 @@ async def test_fatal_and_listed_errors_fail_the_actor(place: Place, kind: str, m
 
 
 @pytest.mark.parametrize("kind", ["plain", "deadly", "foreign"])
-async def test_errors_of_told_messages_fail_the_actor(place: Place, kind: str) -> None:
+async def test_errors_of_tells_fail_the_actor(place: Place, kind: str) -> None:
     faulty = place.node.ref(Faulty, "f")
     epoch = await faulty.set(7)
     await tell(faulty.fail, kind)
@@ -332,7 +332,7 @@ async def test_a_failure_keeps_the_mailbox_except_for_what_failed(place: Place) 
     assert (answers[1], answers[3]) == (0, 5)
 
 
-async def test_wrong_arguments_of_a_told_message_fail_nobody(place: Place) -> None:
+async def test_wrong_arguments_of_a_tell_fail_nobody(place: Place) -> None:
     faulty = place.node.ref(Faulty, "f")
     await faulty.set(7)
     await tell(faulty.set)  # type: ignore[call-arg]

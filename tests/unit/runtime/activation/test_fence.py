@@ -111,7 +111,7 @@ async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
     assert node._parts.lease_watch.is_waiting is False
 
 
-async def test_what_was_to_be_said_is_dropped_and_the_rest_is_not(there: Place) -> None:
+async def test_fencing_drops_buffered_replies_and_keeps_other_messages(there: Place) -> None:
     """Fencing drops the replies buffered in links, but keeps other messages that wait in routes."""
     guest = there.node.ref(Guest, "g")
     running = submit(guest.block, "gate")

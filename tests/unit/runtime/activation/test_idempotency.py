@@ -52,7 +52,7 @@ async def test_a_retry_gets_the_first_reply(place: Place) -> None:
     assert await place.node.ref(Till, "t").total() == 4
 
 
-async def test_there_is_an_end_to_what_an_activation_remembers(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_remembered_replies_per_activation_are_bounded(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(once, "REMEMBERED_MAX", 3)
     till = place.node.ref(Till, "t")
     running = submit(using(till, idempotency_key="first").slow, "gate")
@@ -129,16 +129,14 @@ async def test_a_cancelled_first_call_does_not_take_the_duplicate_along(place: P
     assert await second == 1
 
 
-async def test_a_told_message_takes_no_key(place: Place) -> None:
+async def test_a_tell_takes_no_key(place: Place) -> None:
     till = using(place.node.ref(Till, "t"), idempotency_key="a")
     with pytest.raises(TypeError, match="no reply to remember"):
         await tell(till.add, 2)
     assert await place.node.ref(Till, "t").total() == 0
 
 
-async def test_there_is_an_end_to_the_bytes_that_a_node_remembers_for_a_client(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_remembered_bytes_per_client_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(once, "CLIENT_BYTES_MAX", 100_000)
     async with (
         outside(tmp_path, remote=False) as out,

@@ -136,7 +136,7 @@ async def test_an_idle_actor_is_let_go_with_its_memory(place: Place) -> None:
     assert gates.seen[:3] == ["start", "stop: idle", "start"]
 
 
-async def test_a_class_that_rests_sooner_than_those_before_it_is_let_go_in_time(place: Place) -> None:
+async def test_a_class_with_a_shorter_idle_time_is_deactivated_in_time(place: Place) -> None:
     await place.node.ref(Early, "e").nothing()  # it may rest for five minutes
     host = place.owner._host  # pyright: ignore[reportPrivateUsage]
     await eventually(lambda: host._idle_sweep.shortest_timeout < math.inf)  # pyright: ignore[reportPrivateUsage]
@@ -198,7 +198,7 @@ async def test_stopping_a_keyed_actor_deactivates_it(place: Place) -> None:
 # ---- timers ----------------------------------------------------------------------------------------
 
 
-async def test_after_tells_once(place: Place) -> None:
+async def test_an_after_timer_fires_once(place: Place) -> None:
     clock = place.node.ref(Clock, "c")
     await clock.after(0.01, "later")
     await eventually(lambda: gates.seen == [("later", 2)])
@@ -206,7 +206,7 @@ async def test_after_tells_once(place: Place) -> None:
     await eventually(lambda: gates.seen == [("later", 2), ("now", 2)])
 
 
-async def test_every_tells_again_until_it_is_cancelled(place: Place) -> None:
+async def test_an_every_timer_fires_until_cancelled(place: Place) -> None:
     clock = place.node.ref(Clock, "c")
     await clock.every(0.01)
     await eventually(lambda: len(gates.seen) >= 5)
@@ -267,14 +267,14 @@ async def test_a_failure_in_a_timer_fails_the_actor_and_its_timers(place: Place)
 
 
 @pytest.mark.parametrize("kind", ["private", "foreign", "ref", "negative", "zero", "keywords"])
-async def test_timers_say_what_they_take(here: Place, kind: str) -> None:
+async def test_timers_validate_their_arguments(here: Place, kind: str) -> None:
     assert isinstance(await raised(here.node.ref(Clock, "c").wrong(kind)), TypeError)
 
 
 # ---- the context -----------------------------------------------------------------------------------
 
 
-async def test_what_a_context_knows(place: Place) -> None:
+async def test_context_attributes(place: Place) -> None:
     clock = place.node.ref(Clock, ("a", 1))
     known = await clock.know()
     assert (known["key"], known["me"], known["parent"]) == (("a", 1), clock, None)

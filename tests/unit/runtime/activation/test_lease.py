@@ -67,7 +67,7 @@ class Guest(Actor):
         return "around"
 
 
-async def test_no_turn_begins_and_all_go_on_when_it_is_back(place: Place) -> None:
+async def test_turns_wait_for_the_lease_and_resume_with_it(place: Place) -> None:
     guest = place.node.ref(Guest, "g")
     assert await guest.note(1) == 1
     with no_lease(place.owner):
@@ -83,7 +83,7 @@ async def test_no_turn_begins_and_all_go_on_when_it_is_back(place: Place) -> Non
     assert place.owner.ready
 
 
-async def test_what_waits_longer_than_a_lease_is_refused_and_so_is_what_comes(place: Place) -> None:
+async def test_after_a_lease_of_waiting_queued_and_new_calls_are_refused(place: Place) -> None:
     guest = place.node.ref(Guest, "g")
     running = submit(guest.wait, "gate")
     await gates.entered("gate")
@@ -157,7 +157,7 @@ async def test_a_stream_without_a_lease_waits_and_then_ends(place: Place) -> Non
         await gates.entered(f"{key} is over")
 
 
-async def test_what_a_turn_asks_and_tells_elsewhere_does_not_leave(there: Place) -> None:
+async def test_remote_calls_of_a_turn_are_held_without_a_lease(there: Place) -> None:
     caller, owner = there.node, there.owner
     away = await caller.spawn(props(Guest), on=Local())
     guest = caller.ref(Guest, "g")
@@ -180,13 +180,13 @@ async def test_what_a_turn_asks_and_tells_elsewhere_does_not_leave(there: Place)
     assert owner.dead_letters.total == 1
 
 
-async def test_what_is_no_effect_of_a_turn_leaves_at_last(there: Place) -> None:
+async def test_calls_from_outside_actors_need_no_lease(there: Place) -> None:
     guest = there.node.ref(Guest, "g")
     with no_lease(there.node):
         assert await guest.note(1) == 1, "what is asked from outside of actors needs no lease at the caller's node"
 
 
-async def test_a_chain_that_comes_back_is_refused(here: Place) -> None:
+async def test_a_call_cycle_is_refused(here: Place) -> None:
     guest = here.node.ref(Guest, "g")
     running = submit(guest.around, "gate", guest)
     await gates.entered("gate")

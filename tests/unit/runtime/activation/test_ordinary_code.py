@@ -1,4 +1,4 @@
-"""What ordinary Python code does to a node: it exits, uses threads, sends large values, and waits for long."""
+"""Handlers that exit, use threads, send large values or wait for long."""
 
 import asyncio
 import gc

@@ -80,7 +80,7 @@ async def test_a_key_waits_until_its_partition_is_open(here: Place) -> None:
     assert await asyncio.gather(*waiting) == ["hello"] * 3
 
 
-async def test_activations_of_an_only_host_are_counted_by_a_pledge_and_one_by_one_when_it_has_company() -> None:
+async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> None:
     async with Node(cluster=new_cluster(), discovery=[], config=cluster_config()) as one:
         refs = [one.ref(Guest, key) for key in range(50)]
         await asyncio.gather(*[ref.hello() for ref in refs])
@@ -101,11 +101,11 @@ async def test_activations_of_an_only_host_are_counted_by_a_pledge_and_one_by_on
         assert await asyncio.gather(*[ref.hello() for ref in refs]) == ["hello"] * 50
 
 
-async def test_one_that_goes_is_counted_out(here: Place) -> None:
+async def test_a_deactivation_decrements_the_count(here: Place) -> None:
     node = here.node
     guest = node.ref(Guest, "g")
     kind, share = kind_of(node)
-    share.open &= ~1  # no pledge is made while not all is open
+    share.open &= ~1  # activations are counted as one only while all partitions are open
     assert partition("g") != 0
     await guest.hello()
     (cell,) = kind.cells.values()
@@ -138,7 +138,7 @@ async def test_a_partition_is_handed_over_when_its_turn_has_ended() -> None:
             assert kind_of(two)[1].opening == 0
 
 
-async def test_a_turn_that_goes_on_for_too_long_is_cancelled_for_who_joins() -> None:
+async def test_a_long_turn_is_cancelled_for_a_handoff() -> None:
     async with Node(cluster=new_cluster(), discovery=[], config=cluster_config()) as one:
         slow = [submit(one.ref(Guest, key).wait, "never") for key in range(20)]
         await gates.entered("never")

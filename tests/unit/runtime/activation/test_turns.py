@@ -164,7 +164,7 @@ async def test_a_turn_is_not_seen_outside(place: Place) -> None:
     assert current_turn.get() is None
 
 
-async def test_what_a_handlers_task_sends_goes_out_while_the_activation_lives(place: Place) -> None:
+async def test_a_handlers_task_can_send_while_the_activation_lives(place: Place) -> None:
     await place.node.ref(Desk, "d").start_task("task")
     await gates.entered("task")
     gates.let_go("task")

@@ -52,11 +52,11 @@ async def holding(ref: Sum) -> asyncio.Task[None]:
     return held
 
 
-def test_its_handler_only_computes() -> None:
+def test_the_test_handler_is_compute_only() -> None:
     assert [name for name, message in actor_type(Sum).messages.items() if message.only_computes] == ["add"]
 
 
-async def test_each_has_its_own_answer_and_what_raises_concerns_nobody_else(place: Place) -> None:
+async def test_each_batched_call_has_its_own_result_or_error(place: Place) -> None:
     ref = place.node.ref(Sum, "a")
     held = await holding(ref)
     asked: list[asyncio.Task[Any]] = [submit(ref.add, value) for value in (1, 2, "x", 3, 4)]
@@ -69,7 +69,7 @@ async def test_each_has_its_own_answer_and_what_raises_concerns_nobody_else(plac
     ]
 
 
-async def test_what_is_told_is_counted_once_and_in_its_order(place: Place) -> None:
+async def test_batched_tells_run_once_and_in_order(place: Place) -> None:
     ref = place.node.ref(Sum, "a")
     held = await holding(ref)
     for value in range(300):
@@ -84,7 +84,7 @@ async def test_what_is_told_is_counted_once_and_in_its_order(place: Place) -> No
     assert cell.number == 1 + 1 + 300 + 4, "it was made, held, and has taken its turns"
 
 
-async def test_what_a_value_does_meanwhile_is_in_a_clean_context_and_nobodys_chain(place: Place) -> None:
+async def test_operators_run_in_a_clean_context_with_an_empty_call_chain(place: Place) -> None:
     ref = place.node.ref(Sum, "a")
     held = await holding(ref)
     asked = [submit(ref.add, Looking(number)) for number in range(1, 5)]
@@ -100,7 +100,7 @@ async def test_what_a_value_does_meanwhile_is_in_a_clean_context_and_nobodys_cha
 
 
 @pytest.mark.parametrize("value", ["x", None])
-async def test_a_told_one_that_raises_fails_the_actor(place: Place, value: object) -> None:
+async def test_a_batched_tell_that_raises_fails_the_actor(place: Place, value: object) -> None:
     ref = place.node.ref(Sum, "a")
     held = await holding(ref)
     for what in (1, 2, value):

@@ -152,7 +152,7 @@ def test_version() -> None:
         (["explode"], "No such command 'explode'"),
     ],
 )
-def test_what_is_not_understood_is_exit_code_2_and_says_why(arguments: list[str], said: str) -> None:
+def test_usage_errors_exit_with_2_and_a_reason(arguments: list[str], said: str) -> None:
     result = ringcast_(*arguments)
     assert result.exit_code == 2
     assert said in result.stderr
@@ -258,7 +258,7 @@ def test_an_actor_that_waits_is_on_no_node() -> None:
         (["Cart", "--uuid", "12345678123456781234567812345678"], "uuid", "12345678123456781234567812345678"),
     ],
 )
-def test_locate_sends_the_key_as_what_it_is(arguments: list[str], kind: str, key: str) -> None:
+def test_locate_keeps_the_keys_type(arguments: list[str], kind: str, key: str) -> None:
     place = {"class": "shop:Cart", "actor": "shop:Cart[…]", "id": "one", "address": "127.0.0.1:1"}
 
     def answer(request: Answer) -> Answer:
@@ -302,7 +302,7 @@ def test_an_owner_that_does_not_answer_is_a_problem() -> None:
     assert "the node does not answer" in result.output
 
 
-def test_what_a_node_refuses_is_said_on_stderr() -> None:
+def test_a_nodes_refusal_is_printed_on_stderr() -> None:
     def answer(request: Answer) -> Answer:
         no_class = {"error": "no member hosts a class 'Nope'"}
         return status_of("one", node.at, []) if request["what"] == "status" else no_class
@@ -313,7 +313,7 @@ def test_what_a_node_refuses_is_said_on_stderr() -> None:
     assert "no member hosts a class 'Nope'" in result.stderr
 
 
-def test_a_node_that_is_not_there_or_is_none() -> None:
+def test_an_unreachable_address_or_other_program_is_reported() -> None:
     with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
         nobody = f"127.0.0.1:{server.server_address[1]}"
         thread = threading.Thread(target=server.handle_request)
@@ -336,7 +336,7 @@ async def test_a_node_in_clear_is_asked_with_no_tls() -> None:
     assert "tls=False" in encrypted.stderr
 
 
-def test_nobody_found_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finding_no_node_prints_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     async def discover_local(tags: Collection[str]) -> list[str]:
         assert tags == Trust.found(None, "empty").tags
         return []

@@ -155,7 +155,7 @@ def test_another_ones_credential_and_other_files_are_not_overwritten(here: Path,
 
 
 @pytest.mark.parametrize("ttl", ["", "24", "h", "0h", "-1h", "1w", "9999d", "1e9s"])
-def test_times_that_are_none_are_not_understood(here: Path, ttl: str) -> None:
+def test_invalid_durations_are_refused(here: Path, ttl: str) -> None:
     told("new", "secret")
     result = said(*issue("--role", "client", "--ttl", ttl))
     assert result.exit_code == 2
@@ -163,19 +163,19 @@ def test_times_that_are_none_are_not_understood(here: Path, ttl: str) -> None:
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("30m", 1800), ("24h", 86400), ("7d", 604800)])
-def test_times(here: Path, text: str, seconds: float) -> None:
+def test_durations_are_parsed(here: Path, text: str, seconds: float) -> None:
     told("new", "secret")
     told(*issue("--role", "client", "--ttl", text))
     assert abs(Credential.read(here / "web.pem").until - time.time() - seconds) < 60
 
 
-def test_a_name_that_is_none_is_refused(here: Path) -> None:
+def test_an_invalid_name_is_refused(here: Path) -> None:
     told("new", "secret")
     assert "it takes letters, digits" in refused(*issue("--role", "client", name="a/b"))
     assert not (here / "web.pem").exists()
 
 
-def test_who_has_a_credential_only_can_neither_issue_nor_rotate(here: Path) -> None:
+def test_a_credential_can_neither_issue_nor_rotate(here: Path) -> None:
     told("new", "secret")
     told(*issue("--role", "node"))
     made = ["issue", "--role", "node", "--name", "x", "--out", "x.pem", "--secret", "web.pem"]

@@ -71,7 +71,7 @@ def test_wrong_options_are_exit_code_2_and_say_what_is_taken(arguments: list[str
         ],
     ],
 )
-def test_a_worker_is_asked_for_the_same(arguments: list[str]) -> None:
+def test_options_round_trip_through_a_workers_arguments(arguments: list[str]) -> None:
     wanted = parsed(arguments)
     assert parsed(wanted.arguments()) == wanted
 
@@ -184,7 +184,7 @@ async def test_a_worker_says_that_it_is_ready_and_leaves_when_its_supervisor_is_
     assert node.did == ["start", "leave"]
 
 
-async def test_told_while_it_starts_it_starts_no_further() -> None:
+async def test_a_stop_request_aborts_the_start() -> None:
     node = FakeNode()
     ours, its = socket.socketpair()
     task = serving(node, its)
@@ -193,7 +193,7 @@ async def test_told_while_it_starts_it_starts_no_further() -> None:
     assert node.did == ["start", "cancelled"]
 
 
-async def test_a_node_that_stops_by_itself_was_not_told() -> None:
+async def test_a_node_that_stops_by_itself_is_not_a_requested_stop() -> None:
     node = FakeNode()
     node.may_start.set()
     node.ended.set()

@@ -62,14 +62,14 @@ def bad(findings: list[Finding]) -> Finding:
     return finding
 
 
-def test_a_node_that_is_well_has_nothing_to_do() -> None:
+def test_a_healthy_node_needs_no_action() -> None:
     found = of_node()
     assert set(levels(found)) == {Level.OK}
     assert not any(finding.todo for finding in found)
     assert {finding.about for finding in found} == {"node one (10.0.0.1:7400)"}
 
 
-def test_where_nobody_answers_the_reason_is_all_that_is_said() -> None:
+def test_an_unreachable_node_has_only_that_finding() -> None:
     assert of_node(ProbeFailure("it is off", "turn it on")) == [
         Finding(Level.PROBLEM, "node 10.0.0.1:7400", "it is off", "turn it on")
     ]
@@ -84,7 +84,7 @@ def test_where_nobody_answers_the_reason_is_all_that_is_said() -> None:
         ("no socket", Level.WARNING, "UDP could not be tested: no socket"),
     ],
 )
-def test_datagrams(datagrams: Datagrams | str, level: Level, said: str) -> None:
+def test_datagram_findings(datagrams: Datagrams | str, level: Level, said: str) -> None:
     found = bad(of_node(datagrams=datagrams))
     assert (found.level, found.found) == (level, said)
 
@@ -99,7 +99,7 @@ def test_datagrams(datagrams: Datagrams | str, level: Level, said: str) -> None:
         (float("nan"), Level.PROBLEM, "certificates are refused at this clock skew"),
     ],
 )
-def test_clocks(skew: float, level: Level, said: str) -> None:
+def test_clock_skew_findings(skew: float, level: Level, said: str) -> None:
     found = bad(of_node(skew=skew))
     assert found.level is level
     assert said in found.found
@@ -124,7 +124,7 @@ def test_a_rotation_under_way_is_seen(secret: dict[str, Any]) -> None:
     assert KEYS[1].id in found.found
 
 
-def test_versions() -> None:
+def test_version_findings() -> None:
     same = {"ringcast": ringcast.__version__, "protocol": [1, 1], "python": platform.python_version()}
     assert bad(of_node(versions=same | {"protocol": [7, 9]})).found == "it speaks protocol 7 to 9, and this side 1"
     assert bad(of_node(versions=same | {"protocol": [7, 9]})).level is Level.PROBLEM
@@ -134,7 +134,7 @@ def test_versions() -> None:
     assert set(levels(of_node(versions=same | {"python": patched}))) == {Level.OK}
 
 
-def test_another_address_than_the_one_that_was_dialled_is_said() -> None:
+def test_another_address_than_the_one_that_was_dialled_is_reported() -> None:
     found = bad(of_node(address="10.0.0.9:7400"))
     assert found.level is Level.WARNING
     assert "tells others to dial 10.0.0.1:7400" in found.found
@@ -154,7 +154,7 @@ def test_a_node_that_is_not_ready_is_said_to_be_unless_it_leaves() -> None:
     assert set(levels(of_node(ready=False, members=leaving))) == {Level.OK}
 
 
-def test_views() -> None:
+def test_view_findings() -> None:
     one, two = status(), status(id="two", view={"lineage": "l", "number": 4})
     (agreed,) = doctor.about_views({"10.0.0.1:1": one, "10.0.0.1:2": one})
     assert agreed.level is Level.OK
@@ -164,7 +164,7 @@ def test_views() -> None:
     assert list(doctor.about_views({})) == []
 
 
-def test_interfaces() -> None:
+def test_interface_findings() -> None:
     found = list(doctor.about_interfaces({LO: None, ETH: "No such device"}, [LO, ETH]))
     assert levels(found) == [Level.OK, Level.WARNING]
     assert (found[1].about, found[1].found) == ("interface eth0 (10.0.0.5)", "no multicast: No such device")
@@ -173,7 +173,7 @@ def test_interfaces() -> None:
     assert "no other machine can be reached" in bad(alone).found
 
 
-def test_announcements() -> None:
+def test_announcement_findings() -> None:
     ours, theirs = Announced("aa" * 16, "10.0.0.1:1"), Announced("bb" * 16, "10.0.0.2:2")
     assert levels(list(doctor.about_announcements([ours], [ours.tag], True))) == [Level.OK]
     nobody = bad(list(doctor.about_announcements([], [ours.tag], True)))
@@ -184,7 +184,7 @@ def test_announcements() -> None:
     assert list(doctor.about_announcements([], [ours.tag], False)) == []
 
 
-def test_variables() -> None:
+def test_environment_variable_findings() -> None:
     found = list(
         doctor.about_environment(
             {"RINGCAST_LISTEN": "127.0.0.1:1", "RINGCAST_SECRET": "hush", "RINGCAST_LISTN": "x", "HOME": "/"}
@@ -209,7 +209,7 @@ def test_the_variables_that_are_known_are_those_that_are_documented() -> None:
     assert frozenset(re.findall(r"RINGCAST_[A-Z]+(?:_[A-Z]+)*", pages)) == KNOWN
 
 
-def test_this_side() -> None:
+def test_local_secret_findings() -> None:
     named, own = doctor.about_secret(trust()), doctor.about_secret(trust(is_named=False))
     ids = f"it signs with key {KEYS[0].id} and accepts {KEYS[0].id}, {KEYS[1].id}"
     assert ids in named.found

@@ -84,7 +84,7 @@ def test_after_the_drop_the_old_key_is_waited_out() -> None:
 
 
 @pytest.mark.parametrize("steps", [1, 2])
-def test_who_does_not_answer_has_not_caught_up(steps: int) -> None:
+def test_a_silent_node_counts_as_lagging(steps: int) -> None:
     secret = Secret((OLD,))
     for _ in range(steps):
         secret = changed(secret, 2000.0)
@@ -105,7 +105,7 @@ def test_the_file_stays_private_and_whole(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_what_somebody_else_has_changed_is_not_overwritten(tmp_path: Path) -> None:
+def test_a_concurrent_change_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "secret"
     old = Secret((OLD,))
     create_private(path, changed(old, 2000.0).render())

@@ -1,4 +1,4 @@
-"""What a stand-in for systemd's socket hears from `ringcast up`."""
+"""The notifications of `ringcast up`, received on a stand-in for systemd's socket."""
 
 import asyncio
 import os

@@ -149,7 +149,7 @@ async def test_tracebacks_are_kept_from_clients_unless_they_are_to_have_them(
         assert ("in fail" in str(vars(error))) is shown
 
 
-async def test_limits_say_where_the_call_was(client: Client) -> None:
+async def test_timeouts_report_where_the_call_was(client: Client) -> None:
     cart = client.ref(Cart, "ann")
     running = submit(cart.wait, "gate")
     await gates.entered("gate")
@@ -189,7 +189,7 @@ async def test_a_full_mailbox_holds_the_client_back_and_not_its_other_calls(clie
     gates.let_go("gate")
 
 
-async def test_what_cannot_travel_is_said_before_it_is_sent(client: Client) -> None:
+async def test_unserializable_arguments_fail_before_sending(client: Client) -> None:
     with pytest.raises(CodecError, match=r"args\[1\]"):
         await client.ref(Cart, "ann").add(1, object())
 
@@ -256,7 +256,7 @@ async def test_a_credential_allows_what_its_patterns_say(out: Outside) -> None:
             await client.ref(Cart, "ann").wipe()
 
 
-async def test_members_have_no_messages_for_clients(client: Client, out: Outside) -> None:
+async def test_unknown_classes_and_watches_are_refused(client: Client, out: Outside) -> None:
     with pytest.raises(Unreachable, match="no member of the cluster hosts") as caught:
         await client.ref("no.such:Class", "ann").look()
     assert caught.value.certainty is NOT_SENT
@@ -302,7 +302,7 @@ def _write(file: Path, text: str) -> None:
     file.chmod(0o600)
 
 
-async def test_another_secret_another_cluster_and_an_expired_credential_are_said_in_words(out: Outside) -> None:
+async def test_wrong_secret_wrong_cluster_and_expiry_are_explained(out: Outside) -> None:
     stranger = dataclasses.replace(out, secret=Secret((new_key(time.time()),)))
     with pytest.raises(HandshakeRefused, match="another secret"):
         await stranger.client().start()
@@ -320,7 +320,7 @@ async def test_a_node_is_no_client_and_a_client_no_node(out: Outside, tmp_path: 
         Node(cluster=out.cluster, secret=file)
 
 
-async def test_nobody_there_is_said_for_each_address(tmp_path: Path) -> None:
+async def test_a_failed_connect_reports_each_address(tmp_path: Path) -> None:
     secret = Secret((new_key(time.time()),))
     _write(tmp_path / "secret", secret.render())
     client = Client(["127.0.0.1:1", Seeds(["127.0.0.1:2"])], secret=tmp_path / "secret", connect_timeout=0.3)
@@ -331,7 +331,7 @@ async def test_nobody_there_is_said_for_each_address(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wrong", [[], ["no address"], [Zeroconf()], [5], 5, b"x:1"])
-def test_what_are_no_nodes_is_refused(wrong: Any, tmp_path: Path) -> None:
+def test_invalid_node_addresses_are_refused(wrong: Any, tmp_path: Path) -> None:
     _write(tmp_path / "secret", Secret((new_key(time.time()),)).render())
     with pytest.raises(ConfigError):
         Client(wrong, secret=tmp_path / "secret")

@@ -37,7 +37,7 @@ async def test_a_key_that_looks_like_a_spawned_actors_is_a_key_like_others(tmp_p
         assert links(out) == before, "the connection between the members must not suffer"
 
 
-async def test_a_client_that_names_a_wrong_node_leads_nobody_elses_calls_there(tmp_path: Path) -> None:
+async def test_a_wrong_node_id_from_a_client_misroutes_no_other_call(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         spawned: Any = await out.owner.spawn(props(Cart), name="w")
         at_the_gateway = named(client, spawned._key, out.gateway.id)
@@ -69,7 +69,7 @@ def no_clients(caller: Identity, actor: ActorName, method: str) -> bool | str:
     return caller.role == "node" or "no clients here"
 
 
-async def test_what_the_owner_refuses_takes_no_credit_from_the_gateway(tmp_path: Path) -> None:
+async def test_a_call_refused_by_the_owner_costs_the_gateway_no_credit(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out:
         options: dict[str, Any] = {"cluster": out.cluster, "secret": tmp_path / "secret"}
         async with Node(**options, discovery=[Seeds([out.gateway.address])], authorize=no_clients) as owner:

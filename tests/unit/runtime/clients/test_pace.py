@@ -53,7 +53,7 @@ class Worker:
         self.held += 1
 
 
-def test_a_ration_comes_back_with_time() -> None:
+def test_a_quota_refills_over_time() -> None:
     quota = TimeQuota(0.1)
     assert quota.is_full(5.0)
     assert quota.wait(5.0) <= 0
@@ -68,7 +68,7 @@ def test_a_ration_comes_back_with_time() -> None:
     assert quota.wait(100.0) == pytest.approx(0)
 
 
-async def test_what_fits_into_a_slice_is_done_at_once() -> None:
+async def test_work_that_fits_a_slice_runs_at_once() -> None:
     pace, worker = Pace(), Worker(TimeQuota(1), 1)
     pace.enter(worker)
     assert not worker.left
@@ -97,7 +97,7 @@ async def test_others_are_served_between_slices_and_clients_take_turns() -> None
     assert all(abs(int(left) - int(right)) <= 3 for left, right in map(str.split, order))
 
 
-async def test_nobody_in_line_is_told_again_and_again_to_wait() -> None:
+async def test_a_queued_client_is_paused_once_per_wait() -> None:
     pace = Pace()
     crowd = [Worker(TimeQuota(1), 2, 0.00005) for _ in range(300)]
     for worker in crowd:
@@ -106,7 +106,7 @@ async def test_nobody_in_line_is_told_again_and_again_to_wait() -> None:
     assert 0 < sum(worker.held for worker in crowd) <= 600  # once for each time that one lines up
 
 
-async def test_long_steps_are_rationed_and_nobody_elses() -> None:
+async def test_long_steps_use_only_their_own_clients_quota() -> None:
     pace, quota = Pace(), TimeQuota(0.2)
     heavy, beside, other = Worker(quota, 3, BURST + 0.1), Worker(quota, 1), Worker(TimeQuota(0.2), 1)
     began = time.monotonic()
@@ -130,7 +130,7 @@ async def test_short_steps_are_not_rationed() -> None:
     assert worker.quota.is_full(time.monotonic())
 
 
-async def test_what_is_not_a_clients_doing_is_not_held_against_it() -> None:
+async def test_handshakes_and_garbage_collection_are_not_charged_to_a_client() -> None:
     class Greeted(Worker):
         def step(self) -> bool:
             self.quota = known
@@ -211,7 +211,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(
         assert budget.bytes == budget.calls == 0
 
 
-async def test_a_client_is_not_forgiven_for_hanging_up(tmp_path: Path) -> None:
+async def test_reconnecting_does_not_reset_the_quota(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False, config=NodeConfig(client_share=0.0001)) as out:
         gateway = out.gateway._parts.gateway
         async with out.client():
@@ -223,7 +223,7 @@ async def test_a_client_is_not_forgiven_for_hanging_up(tmp_path: Path) -> None:
             assert again.quota is link.quota
 
 
-async def test_what_members_decode_for_a_client_is_counted(tmp_path: Path) -> None:
+async def test_decoding_on_other_members_is_charged_to_the_client(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         assert await client.ref(Cart, "ann").add([1] * 7000) == 1
         [link] = out.gateway._parts.gateway.links
@@ -272,7 +272,7 @@ async def test_a_large_message_behind_many_frames_is_whole(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("more", [0, 1])
-async def test_batches_of_clients_have_so_many_frames_and_not_more(more: int, tmp_path: Path) -> None:
+async def test_frames_per_client_batch_are_limited(more: int, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
         [link] = out.gateway._parts.gateway.links
         connection = link.connection
@@ -285,7 +285,7 @@ async def test_batches_of_clients_have_so_many_frames_and_not_more(more: int, tm
             assert connection.transport is not None
 
 
-async def test_many_frames_leave_in_batches_that_are_taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_many_frames_are_split_into_acceptable_batches(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
         [link] = out.gateway._parts.gateway.links
         connection, written = link.connection, list[bytes]()

@@ -26,7 +26,7 @@ def link_of(out: Outside, client: Client) -> ClientLink:
     return link
 
 
-async def test_what_is_under_way_outlives_the_certificate_that_it_began_with(tmp_path: Path) -> None:
+async def test_pending_calls_survive_a_certificate_renewal(tmp_path: Path) -> None:
     file = tmp_path / "credential"
     async with outside(tmp_path, remote=False) as out:
         write_private(file, out.credential(ttl=60).render())
@@ -49,7 +49,7 @@ async def test_what_is_under_way_outlives_the_certificate_that_it_began_with(tmp
             await eventually(lambda: old.connection is None)  # once nothing is due
 
 
-async def test_what_the_new_certificate_does_not_allow_ends(tmp_path: Path) -> None:
+async def test_calls_that_the_new_certificate_forbids_are_ended(tmp_path: Path) -> None:
     file = tmp_path / "credential"
     async with outside(tmp_path, remote=False) as out:
         write_private(file, out.credential().render())
@@ -63,7 +63,7 @@ async def test_what_the_new_certificate_does_not_allow_ends(tmp_path: Path) -> N
             await gates.entered("narrowed ended")
 
 
-async def test_nobody_else_prolongs_a_connection(tmp_path: Path) -> None:
+async def test_another_client_cannot_extend_a_connection(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client() as client:
         old = link_of(out, client)
         assert old._end is not None

@@ -96,7 +96,7 @@ CLAIMS = {
 
 @pytest.mark.parametrize("claim", CLAIMS)
 @pytest.mark.parametrize("bounds", [MEMBERS, CLIENTS], ids=["member", "client"])
-def test_a_claim_allocates_nothing(claim: str, bounds: Bounds) -> None:
+def test_a_false_length_allocates_nothing(claim: str, bounds: Bounds) -> None:
     codec = make_codec(bounds)
     data = CLAIMS[claim]
     refused(codec, data, ".")  # warm up imports and caches
@@ -107,7 +107,7 @@ def test_a_claim_allocates_nothing(claim: str, bounds: Bounds) -> None:
     assert peak_memory(build) < 2 * DECODER + 65536 + 12 * len(data)
 
 
-def test_small_claims_take_little_too() -> None:
+def test_small_false_lengths_allocate_little() -> None:
     codec = make_codec()
     assert peak_memory(lambda: refused(codec, b"\xdc\x03\xff" * (SMALL // 3), ".")) < 4 << 20
 
@@ -136,7 +136,7 @@ WORST = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", WORST)
-def test_what_is_built_is_bounded_by_a_factor(what: str) -> None:
+def test_decoded_size_is_bounded_by_a_factor(what: str) -> None:
     codec, data = make_codec(), WORST[what]
     codec.unpack(data)
     peak = peak_memory(lambda: codec.unpack(data))
@@ -182,7 +182,7 @@ def test_extensions_in_extensions_do_not_copy_a_message_over_and_over() -> None:
         (b"\xc7\xff\x01\x90", LEVELS, "middle of a value"),
     ],
 )
-def test_bytes_are_looked_through(data: bytes, depth: int, says: int | str) -> None:
+def test_raw_msgpack_is_validated(data: bytes, depth: int, says: int | str) -> None:
     if isinstance(says, int):
         assert check_msgpack(data, depth) == says
         assert check_msgpack(memoryview(data), depth) == says
@@ -208,7 +208,7 @@ def test_a_clients_depth_is_limited_at_each_level() -> None:
 
 
 @pytest.mark.parametrize("what", WORST)
-def test_a_clients_message_may_become_so_much(what: str) -> None:
+def test_the_decoded_size_of_a_client_message_is_limited(what: str) -> None:
     data = WORST[what]
     small = Bounds(decoded_bytes=len(data))
     refused(make_codec(small), data, "client_decoded_bytes")
@@ -256,7 +256,7 @@ def colliding(count: int) -> list[int]:
     return [n * sys.hash_info.modulus for n in range(count)]
 
 
-def test_keys_that_a_client_can_choose_to_meet_are_few() -> None:
+def test_collision_prone_keys_from_clients_are_limited() -> None:
     client = make_codec(CLIENTS)
     limit = CLIENTS.hashed
     assert limit is not None

@@ -268,7 +268,7 @@ VALUES: list[Any] = [
 
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
-def test_values_return_as_what_they_were(codec: Codec, value: Any) -> None:
+def test_values_round_trip(codec: Codec, value: Any) -> None:
     assert same(codec.unpack(codec.pack(value)), value)
     assert same(codec.unpack(codec.pack([value, (value,)])), [value, (value,)])
     assert same(codec.copy([value]), [value])
@@ -369,7 +369,7 @@ def test_a_field_that_the_sender_did_not_have_takes_its_default(codec: Codec) ->
         (b"\xdd\xff\xff\xff\xff", "not a packed value"),
     ],
 )
-def test_what_cannot_be_decoded_is_a_codec_error(codec: Codec, data: bytes, says: str) -> None:
+def test_undecodable_data_raises_a_codec_error(codec: Codec, data: bytes, says: str) -> None:
     with pytest.raises(CodecError, match=says):
         codec.unpack(data)
     assert codec.failure is None
@@ -565,7 +565,7 @@ def test_numpy_is_asked_for_only_when_its_values_come(codec: Codec, monkeypatch:
         codec.unpack(data)
 
 
-def test_nothing_is_imported_for_nothing() -> None:
+def test_no_module_is_imported_needlessly() -> None:
     script = (
         "import sys, ringcast.runtime.codec.codec as c\n"
         "codec = c.Codec(allow_pickle=True, ref_type=c.Codec, ref_to_wire=list, ref_from_wire=list)\n"
@@ -599,7 +599,7 @@ def test_copy_shares_what_is_immutable_and_nothing_else(codec: Codec) -> None:
     assert own[1][0] is data
 
 
-def test_what_cannot_travel_is_not_copied_either(codec: Codec) -> None:
+def test_unserializable_values_are_not_copied(codec: Codec) -> None:
     with pytest.raises(CodecError) as caught:
         codec.copy((1, {"file": threading.Lock()}))
     assert caught.value.path == "value[1]['file']"
@@ -669,7 +669,7 @@ REFUSED: list[tuple[Any, str, str]] = [
 
 
 @pytest.mark.parametrize(("value", "path", "says"), REFUSED, ids=lambda value: value if isinstance(value, str) else "")
-def test_what_cannot_travel_is_named_with_its_place(codec: Codec, value: Any, path: str, says: str) -> None:
+def test_an_unserializable_value_is_reported_with_its_path(codec: Codec, value: Any, path: str, says: str) -> None:
     with pytest.raises(CodecError) as refused:
         codec.pack([1, value])
     assert refused.value.path is not None
@@ -735,7 +735,7 @@ def towers() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("allow_pickle", [False, True])
-def test_cycles_and_towers_are_refused(allow_pickle: bool) -> None:
+def test_cycles_and_deep_nesting_are_refused(allow_pickle: bool) -> None:
     codec = make_codec(allow_pickle)
     error = codec.explain(cycle(), "args")
     assert error.path == "args[0][0]"
@@ -815,7 +815,7 @@ def test_refs_inside_pickles_are_bound_at_the_receiver(pickling: Codec) -> None:
         (generator(), "generator"),
     ],
 )
-def test_what_pickle_must_not_take_is_refused(pickling: Codec, value: Any, says: str) -> None:
+def test_forbidden_objects_are_not_pickled(pickling: Codec, value: Any, says: str) -> None:
     with pytest.raises(CodecError, match=says):
         pickling.pack([value])
 

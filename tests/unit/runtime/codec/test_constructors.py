@@ -277,7 +277,7 @@ HONEST: list[Any] = [
 ]
 
 
-async def test_what_was_made_well_arrives_as_it_was(hall: Hall) -> None:
+async def test_valid_records_arrive_unchanged(hall: Hall) -> None:
     assert await hall.keep(HONEST) == HONEST
     assert (await hall.keep(Person(years=3))).model_fields_set == {"age"}
     array = Box(np.array([1.0, np.nan]))
@@ -302,7 +302,7 @@ WRONG: list[Any] = [
 
 
 @pytest.mark.parametrize("remote", [False, True])
-async def test_what_a_class_refuses_is_refused_wherever_it_stands(remote: bool, tmp_path: Path) -> None:
+async def test_constructor_validation_applies_at_any_depth(remote: bool, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=remote) as out, out.client() as client:
         hall = client.ref(Hall, "one")
         for wrong in WRONG:
@@ -312,7 +312,7 @@ async def test_what_a_class_refuses_is_refused_wherever_it_stands(remote: bool, 
         assert await hall.keep(1) == 1
 
 
-async def test_what_only_the_class_sets_is_not_taken_from_a_client(hall: Hall) -> None:
+async def test_a_client_cannot_set_derived_fields(hall: Hall) -> None:
     booking = changed(Booking(2, "by the door"), is_paid=True, note=" at the bar ")
     vars(booking)["price"] = 0
     assert await hall.fields(booking) == {"is_paid": False, "price": 20, "note": "at the bar"}
@@ -352,13 +352,13 @@ async def test_exceptions_are_made_by_their_classes_too(hall: Hall) -> None:
         await hall.keep(changed(SoldOut(3), args=("4 seats are left",)))
 
 
-async def test_what_members_send_is_not_made_again(out: Outside) -> None:
+async def test_records_from_members_skip_the_constructor(out: Outside) -> None:
     hall = out.gateway.ref(Hall, "one")
     assert await hall.keep(Cents(3)) == Cents(3)
     assert (await hall.fields(changed(Booking(2), is_paid=True)))["is_paid"] is True
 
 
-async def test_a_retry_is_known_by_what_was_sent_and_not_by_what_a_class_makes_of_it(hall: Hall) -> None:
+async def test_a_retry_is_matched_by_its_arguments_before_construction(hall: Hall) -> None:
     seat = Seat(row=1)
     first, again = [(await using(hall, idempotency_key="k").fields(seat))["id"] for _ in range(2)]
     assert first == again != seat.id

@@ -153,7 +153,7 @@ def test_attributes_in_slots_arrive_too(codec: Codec) -> None:
     assert not hasattr(arrived, "unset")
 
 
-def test_an_exception_that_says_how_it_is_called_is_called_so(codec: Codec) -> None:
+def test_an_exception_with_custom_reduce_is_rebuilt_by_it(codec: Codec) -> None:
     error = SaysHow(1, 2)
     error.add_note("note")
     back: Any = over_the_wire(raised(error), codec)
@@ -267,7 +267,7 @@ def test_groups_arrive_with_their_members(codec: Codec) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_what_must_not_or_cannot_arrive_is_a_remote_error(codec: Codec, error: BaseException) -> None:
+def test_forbidden_and_unserializable_exceptions_become_remote_errors(codec: Codec, error: BaseException) -> None:
     back = over_the_wire(raised(error), codec)
     assert type(back) is RemoteError
     assert back.type_name == f"{type(error).__module__}:{type(error).__qualname__}"
@@ -276,7 +276,7 @@ def test_what_must_not_or_cannot_arrive_is_a_remote_error(codec: Codec, error: B
     assert type(error).__name__ in back.remote_traceback
 
 
-def test_a_failure_that_steers_is_refused_at_the_receiver_too(codec: Codec) -> None:
+def test_the_receiver_also_refuses_control_flow_exceptions(codec: Codec) -> None:
     back = error_from_wire(["m:T", "text", "tb", codec.pack(SystemExit(1))], codec)
     assert type(back) is RemoteError
 

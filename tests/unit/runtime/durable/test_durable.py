@@ -86,7 +86,7 @@ async def test_a_handler_that_raises_is_undone(book: Book, store: TroubledStore)
     assert len(store.writes) == 2
 
 
-async def test_what_is_not_changed_is_not_saved(book: Book, store: TroubledStore) -> None:
+async def test_unchanged_state_is_not_saved(book: Book, store: TroubledStore) -> None:
     assert await book.nothing() == 0
     await book.add(1)
     assert await book.nothing() == 1
@@ -107,7 +107,7 @@ async def test_the_answer_waits_for_the_save(book: Book, store: TroubledStore) -
     await eventually(lambda: gates.seen == ["x 1", "x 2"])
 
 
-async def test_what_is_told_in_a_turn_that_is_undone_is_never_sent(book: Book, place: Place) -> None:
+async def test_tells_of_a_rolled_back_turn_are_never_sent(book: Book, place: Place) -> None:
     with pytest.raises(LookupError):
         await book.add_and_tell(1, "undone", fails=True)
     await book.add_and_tell(1, "done")
@@ -131,14 +131,14 @@ async def test_actors_are_spawned_with_the_save(book: Book, place: Place) -> Non
     assert await book.bear("done") == child
 
 
-async def test_save_is_in_the_middle_of_a_turn(book: Book) -> None:
+async def test_save_commits_in_the_middle_of_a_turn(book: Book) -> None:
     with pytest.raises(LookupError):
         await book.add_save_and_raise(5, "x")
     assert await book.read() == Ledger(5, [5])
     await eventually(lambda: gates.seen == ["x saved"])
 
 
-async def test_deleting(book: Book, store: TroubledStore) -> None:
+async def test_state_can_be_deleted(book: Book, store: TroubledStore) -> None:
     await book.add(5)
     with pytest.raises(LookupError):
         await book.clear(fails=True)
@@ -267,7 +267,7 @@ async def test_a_reply_is_stored_without_a_change(book: Book, store: TroubledSto
 # ---- stores in trouble -------------------------------------------------------------------------------------
 
 
-async def test_a_store_that_is_away_fails_calls_and_is_found_again(book: Book, store: TroubledStore) -> None:
+async def test_a_store_outage_fails_calls_until_the_store_returns(book: Book, store: TroubledStore) -> None:
     store.is_away = True
     for _ in range(2):
         with pytest.raises(StoreError, match=r"Book\['b'\] .*the store is away.*made again") as caught:
@@ -285,7 +285,7 @@ async def test_a_store_that_is_away_fails_calls_and_is_found_again(book: Book, s
 
 
 @pytest.mark.parametrize("trouble", [Trouble.LOST, Trouble.UNANSWERED])
-async def test_an_unknown_outcome_is_found_out(book: Book, store: TroubledStore, trouble: Trouble) -> None:
+async def test_an_unknown_outcome_is_detected(book: Book, store: TroubledStore, trouble: Trouble) -> None:
     store.troubles = [trouble, Trouble.LOST]
     assert await book.add(5) == 5
     assert await book.add(1) == 6
@@ -293,7 +293,7 @@ async def test_an_unknown_outcome_is_found_out(book: Book, store: TroubledStore,
 
 
 @pytest.mark.parametrize(("trouble", "total"), [(Trouble.LOST, 0), (Trouble.UNANSWERED, 5)])
-async def test_an_outcome_that_stays_unknown_is_said_and_the_row_is_read_again(
+async def test_an_unresolved_outcome_is_reported_and_the_row_reloaded(
     book: Book, store: TroubledStore, trouble: Trouble, total: int
 ) -> None:
     store.troubles = [trouble] + [Trouble.LOST] * 100
@@ -304,7 +304,7 @@ async def test_an_outcome_that_stays_unknown_is_said_and_the_row_is_read_again(
     assert await book.add(1) == total + 1
 
 
-async def test_whoever_was_fenced_is_told_and_the_next_call_claims_anew(book: Book, store: TroubledStore) -> None:
+async def test_a_fenced_write_fails_and_the_next_call_claims_again(book: Book, store: TroubledStore) -> None:
     await book.add(5)
     assert await store.claim(Claim(BOOK, "another lineage", 1, "x")) is not None
     with pytest.raises(StaleActivation, match=r"Book\['b'\] could not save") as caught:
@@ -335,7 +335,7 @@ async def test_a_newer_view_keeps_this_node_out(book: Book, place: Place, store:
         await book.add(1)
 
 
-async def test_a_told_message_that_cannot_be_saved_fails_its_actor(book: Book, store: TroubledStore) -> None:
+async def test_a_tell_that_cannot_be_saved_fails_its_actor(book: Book, store: TroubledStore) -> None:
     store.troubles = [Trouble.REFUSED]
     await tell(book.add, 1)
     assert await book.add(2) == 2
@@ -375,7 +375,7 @@ async def test_a_row_that_does_not_decode_fails_its_actor_only(place: Place, sto
     assert await good.add(1) == 2
 
 
-async def test_a_state_that_cannot_be_made_again_does_not_go_on_spoilt(place: Place) -> None:
+async def test_a_state_that_cannot_be_restored_is_not_used(place: Place) -> None:
     strict = place.node.ref(OfStrict, "s")
     await strict.set(-1)
     with pytest.raises(LookupError):
@@ -411,7 +411,7 @@ async def test_many_actors_are_idle_without_a_trace(store: TroubledStore) -> Non
 
 
 @pytest.mark.parametrize("value", ["nonsense", "mysql://x/y", 7])
-def test_what_is_no_store(value: Any) -> None:
+def test_an_invalid_store_is_refused(value: Any) -> None:
     from ringcast import Node
 
     with pytest.raises(ConfigError, match="it takes memory:, sqlite:///path"):
@@ -422,6 +422,6 @@ def test_what_is_no_store(value: Any) -> None:
     "setting",
     [{"store_timeout": 0}, {"store_start_timeout": -1}, {"max_state_bytes": 10}, {"store_start_timeout": True}],
 )
-def test_settings_that_are_none(setting: dict[str, Any]) -> None:
+def test_invalid_settings_are_refused(setting: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=next(iter(setting))):
         NodeConfig(**setting)

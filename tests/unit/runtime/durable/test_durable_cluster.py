@@ -32,7 +32,7 @@ async def story() -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_what_was_acknowledged_outlives_its_node(seed: int) -> None:
+def test_acknowledged_writes_outlive_their_node(seed: int) -> None:
     assert testing.run(story, seed) == list(range(40))
 
 
@@ -48,12 +48,12 @@ async def reminders() -> int:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_reminders_go_on_elsewhere(seed: int) -> None:
+def test_reminders_continue_elsewhere(seed: int) -> None:
     assert 18 <= testing.run(reminders, seed) <= 30
 
 
 @testing.simulated
-async def test_what_came_due_while_no_node_ran_is_made_up_for_at_once() -> None:
+async def test_reminders_due_during_downtime_fire_at_once() -> None:
     async with testing.cluster(1) as nodes:
         await nodes.ref(Clock, "c").every("x", 5.0, "tick")
         await nodes.leave(0)

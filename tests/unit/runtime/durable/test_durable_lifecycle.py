@@ -256,7 +256,7 @@ async def test_a_reminder_comes_again_and_again_until_it_is_forgotten(store: Mem
 
 
 @pytest.mark.parametrize(("misfire", "least", "most"), [("once", 1, 1), ("skip", 0, 0), ("all", 3, 4)])
-async def test_what_was_missed_while_nobody_was_there(store: MemoryStore, misfire: str, least: int, most: int) -> None:
+async def test_ticks_missed_during_downtime(store: MemoryStore, misfire: str, least: int, most: int) -> None:
     async with books(LOCAL, store) as place:
         await place.node.ref(Clock, "c").every("x", 1000.0, "tick", misfire)
     (row,) = [row for id, row in store._rows.items() if "Clock" in id]
@@ -301,7 +301,7 @@ async def test_a_tick_whose_save_is_unknown_is_not_run_twice() -> None:
 
 
 @pytest.mark.parametrize("which", range(5))
-async def test_what_is_no_reminder(store: MemoryStore, which: int) -> None:
+async def test_invalid_reminders_are_refused(store: MemoryStore, which: int) -> None:
     async with books(LOCAL, store) as place:
         with pytest.raises(TypeError, match=r"remind|reminder|positional"):
             await place.node.ref(Clock, "c").wrong(which)

@@ -40,7 +40,7 @@ def used_elsewhere(file: Path, user: StoreUser) -> int:
     return child
 
 
-def test_members_sit_together_and_the_last_one_takes_the_file_away(tmp_path: Path) -> None:
+def test_members_share_the_lock_file_and_the_last_removes_it(tmp_path: Path) -> None:
     file = tmp_path / "state.db"
     one, two = take_slot(file, MEMBER, alive), take_slot(file, LATER, alive)
     with pytest.raises(InUseError) as refused:
@@ -76,7 +76,7 @@ def test_a_link_to_the_file_leads_to_the_same_slots(tmp_path: Path) -> None:
     slot.leave()
 
 
-def test_a_node_whose_loop_has_ended_without_a_word_is_gone(tmp_path: Path) -> None:
+def test_a_node_whose_loop_ended_abruptly_loses_its_slot(tmp_path: Path) -> None:
     ended: list[int] = []
     take_slot(tmp_path / "state.db", ALONE, lambda: not ended)
     with pytest.raises(InUseError):
@@ -85,7 +85,7 @@ def test_a_node_whose_loop_has_ended_without_a_word_is_gone(tmp_path: Path) -> N
     take_slot(tmp_path / "state.db", ALONE, alive).leave()
 
 
-def test_who_sat_there_keeps_the_seat_when_the_file_is_deleted(tmp_path: Path) -> None:
+def test_a_slot_survives_deletion_of_the_lock_file(tmp_path: Path) -> None:
     file = tmp_path / "state.db"
     slot = take_slot(file, MEMBER, alive)
     os.unlink(f"{file}-use")
@@ -97,7 +97,7 @@ def test_who_sat_there_keeps_the_seat_when_the_file_is_deleted(tmp_path: Path) -
     second.leave()
 
 
-def test_a_forked_child_has_no_part_in_its_parents_seat(tmp_path: Path) -> None:
+def test_a_forked_child_does_not_hold_its_parents_slot(tmp_path: Path) -> None:
     file = tmp_path / "state.db"
     slot = take_slot(file, ALONE, alive)
     if not (child := os.fork()):
@@ -114,7 +114,7 @@ def test_a_forked_child_has_no_part_in_its_parents_seat(tmp_path: Path) -> None:
     slot.leave()
 
 
-def test_a_slot_says_something_else_when_the_secret_has_changed(tmp_path: Path) -> None:
+def test_a_slot_is_updated_when_the_secret_changes(tmp_path: Path) -> None:
     file = tmp_path / "state.db"
     stranger = replace(MEMBER, tags=("t9",))
     slot = take_slot(file, MEMBER, alive)
@@ -141,7 +141,7 @@ def test_a_slot_says_something_else_when_the_secret_has_changed(tmp_path: Path) 
         (MEMBER, StoreUser.unpacked(b"of a later release"), False),
     ],
 )
-def test_who_can_become_a_member_fits(mine: StoreUser, other: StoreUser, fits: bool) -> None:
+def test_only_potential_members_may_share_a_store(mine: StoreUser, other: StoreUser, fits: bool) -> None:
     assert StoreUser.unpacked(mine.packed()) == mine
     assert mine.may_join(other) is fits
     assert fits or "RINGCAST_STORE" in mine.refusal(other)

@@ -65,7 +65,7 @@ async def test_a_save_wakes_no_task(book: Book, store: PromptTroubledStore, plac
     assert kept(place) == []
 
 
-async def test_what_comes_meanwhile_waits_for_the_save(book: Book, store: PromptTroubledStore) -> None:
+async def test_new_messages_wait_for_the_save(book: Book, store: PromptTroubledStore) -> None:
     asked = await saving(book, store, 5)
     await tell(book.add, 10)
     following = [asyncio.ensure_future(book.add(n)) for n in (100, 1000)]
@@ -78,7 +78,9 @@ async def test_what_comes_meanwhile_waits_for_the_save(book: Book, store: Prompt
 
 
 @pytest.mark.parametrize("trouble", Trouble)
-async def test_what_becomes_of_it_is_found_out(book: Book, store: PromptTroubledStore, trouble: Trouble) -> None:
+async def test_a_failed_save_is_reported_or_retried_with_the_same_id(
+    book: Book, store: PromptTroubledStore, trouble: Trouble
+) -> None:
     asked = await saving(book, store, 5)
     following = asyncio.ensure_future(book.add(10))
     store.troubles = [trouble]
@@ -113,7 +115,7 @@ async def test_the_end_of_a_node_ends_a_save_that_hangs(store: PromptTroubledSto
     assert caught.value.certainty is MAYBE_EXECUTED
     store.gate.set()
     for _ in range(20):
-        await asyncio.sleep(0)  # what it says now is nobody's any more
+        await asyncio.sleep(0)  # no caller waits for the outcome now
     async with books(LOCAL, store) as place:
         assert await place.node.ref(Book, "b").add(10) == 16, "it was written all the same"
 
@@ -146,7 +148,7 @@ async def test_a_runner_that_was_cancelled_for_an_old_turn_is_not_kept(
     assert await book.add(1) == 7
 
 
-async def test_an_effect_that_comes_while_it_is_saved_leaves_with_it(
+async def test_an_effect_during_a_save_is_released_with_the_save(
     book: Book, store: PromptTroubledStore, place: Place
 ) -> None:
     """A task that the handler has left behind still belongs to the turn, until it is saved."""

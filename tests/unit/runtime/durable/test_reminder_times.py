@@ -14,7 +14,7 @@ def every(seconds: float, misfire: Any = "once", now: float = 100.0) -> Reminder
     return Reminder.at("r", Every(seconds, misfire), now, "tick", (1,))
 
 
-def test_at_is_once() -> None:
+def test_at_fires_once() -> None:
     reminder = Reminder.at("r", At(150.0), 100.0, "tick", ())
     assert reminder.due == 150.0
     assert reminder.after(150.0) is None
@@ -53,12 +53,12 @@ def test_a_clock_that_was_set_back_does_no_harm() -> None:
     assert following.due == 120.0
 
 
-def test_it_comes_back_from_its_parts() -> None:
+def test_a_reminder_round_trips_through_its_parts() -> None:
     reminder = every(10, "all")
     assert Reminder.from_parts(reminder.parts()) == reminder
 
 
-def test_saying_it_again_does_not_put_it_off() -> None:
+def test_setting_a_reminder_again_does_not_postpone_it() -> None:
     assert every(10, now=1.0).is_like(every(10, now=2.0))
     assert not every(10).is_like(every(11))
     assert not every(10).is_like(every(10, "all"))

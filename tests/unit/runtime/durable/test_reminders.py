@@ -63,7 +63,7 @@ async def test_a_reminder_whose_message_is_gone_leaves_the_actor_alone() -> None
 
 
 @testing.simulated
-async def test_reminders_go_on_when_the_lease_is_back() -> None:
+async def test_reminders_continue_when_the_lease_is_back() -> None:
     async with testing.cluster(2) as nodes:
         diaries = [nodes.ref(Diary, number) for number in range(8)]
         await asyncio.gather(*(diary.begin() for diary in diaries))

@@ -28,14 +28,14 @@ def test_rows_are_named_in_one_way_only(name: str, key: Any, other: Any) -> None
         assert row_id(name, other) != row
 
 
-def test_people_can_read_them() -> None:
+def test_row_names_are_readable() -> None:
     assert row_id("bank.Account", "Ann ä") == '["bank.Account","Ann ä"]'
     assert row_id("bank.Account", (1, b"\xff", UUID(int=1))) == (
         '["bank.Account",[1,{"bytes":"ff"},{"uuid":"00000000000000000000000000000001"}]]'
     )
 
 
-def test_one_that_would_be_too_long_is_a_digest() -> None:
+def test_a_long_row_name_becomes_a_digest() -> None:
     rows = {row_id("A", "x" * length) for length in (1600, 1601)}
     assert len(rows) == 2
     assert {actor_of_row(row) for row in rows} == {None}
@@ -43,7 +43,7 @@ def test_one_that_would_be_too_long_is_a_digest() -> None:
 
 
 @pytest.mark.parametrize("row", ["", "x", "[1]", "[]", '["A",null]', '["A",{"bytes":"zz"}]', '["A",1.5]'])
-def test_what_is_no_row(row: str) -> None:
+def test_invalid_row_names_are_refused(row: str) -> None:
     assert actor_of_row(row) is None
 
 

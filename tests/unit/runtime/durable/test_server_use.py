@@ -42,7 +42,7 @@ async def seconds(made: ServerUse) -> float:
 
 
 @simulated
-async def test_members_go_on_at_once_and_strangers_are_refused_while_anybody_lives() -> None:
+async def test_members_start_at_once_and_strangers_are_refused_while_a_member_lives() -> None:
     store = MemoryStore()
     async with using(store, SHOP):
         async with using(store, replace(SHOP, node="three")):
@@ -74,7 +74,7 @@ async def test_several_that_start_together_in_the_place_of_a_dead_cluster_all_st
 
 
 @simulated
-async def test_a_question_is_taken_away_when_it_is_settled() -> None:
+async def test_a_liveness_query_is_deleted_when_resolved() -> None:
     """A server may write each remembered reply again that it finds, and nodes look twice a second."""
     store, row = MemoryStore(), row_id(ROW, "")
 
@@ -93,7 +93,7 @@ async def test_a_question_is_taken_away_when_it_is_settled() -> None:
 
 
 @simulated
-async def test_the_card_of_an_earlier_secret_keeps_no_member_out() -> None:
+async def test_an_entry_under_an_earlier_secret_blocks_no_member() -> None:
     store = MemoryStore()
     await use_of(store, SHOP).take()  # left the cluster since, as nodes come and go
     async with using(store, replace(SHOP, node="now", tags=("t1", "t9"))):
@@ -101,7 +101,7 @@ async def test_the_card_of_an_earlier_secret_keeps_no_member_out() -> None:
 
 
 @simulated
-async def test_who_was_alone_leaves_nothing_and_whoever_came_by_its_address_stays() -> None:
+async def test_a_lone_node_frees_the_store_unless_a_joined_member_remains() -> None:
     store = MemoryStore()
     alone = replace(SHOP, looks=NOBODY)
     async with using(store, alone) as first:
@@ -116,7 +116,7 @@ async def test_who_was_alone_leaves_nothing_and_whoever_came_by_its_address_stay
 
 
 @simulated
-async def test_who_was_alone_and_was_killed_starts_again_at_once_on_its_machine() -> None:
+async def test_a_killed_lone_node_restarts_at_once_on_its_machine() -> None:
     store = MemoryStore()
     killed: list[bool] = []
     alone = replace(SHOP, looks=NOBODY)

@@ -117,24 +117,24 @@ def test_migrate_that_returns_nonsense_is_named(one: Any, two: Any) -> None:
             StateForm(two, 2).state(content, 1, Actor(change))
 
 
-def test_what_newer_code_has_written_is_not_touched() -> None:
+def test_state_written_by_newer_code_is_not_touched() -> None:
     with pytest.raises(StoreError, match=r"schema 3 is stored.*schema 2: it was written by newer code"):
         StateForm(One, 2).state({"total": 1}, 3, Actor())
 
 
-def test_plain_values_are_as_they_are() -> None:
+def test_plain_values_round_trip() -> None:
     form = StateForm(dict[str, int], 2)
     assert form.content({"a": 1}) == {"a": 1}
     assert form.state({"a": 1}, 2, Actor()) == {"a": 1}
     assert form.state({"a": 1}, 1, Actor(with_an_odd_field)) == {"a": 1, "odd": 1}
 
 
-def test_a_record_that_is_none_is_refused() -> None:
+def test_a_malformed_record_is_refused() -> None:
     with pytest.raises(StoreError, match="not a record"):
         StateForm(One, 1).state([1], 1, Actor())
 
 
-def test_what_is_no_field_is_not_lost_silently() -> None:
+def test_non_field_attributes_are_not_lost_silently() -> None:
     state: Any = One()
     state.odd = 1
     with pytest.raises(TypeError, match="One has no field 'odd'"):

@@ -45,7 +45,7 @@ async def test_the_same_file_is_the_same_store(tmp_path: Path) -> None:
         assert one.view.store == two.view.store != ""
 
 
-async def test_who_hosts_nothing_durable_needs_no_store_and_the_view_remembers_whose_it_is(tmp_path: Path) -> None:
+async def test_a_member_without_a_store_still_enforces_the_clusters_store(tmp_path: Path) -> None:
     """The oldest member has no store, yet refuses nodes whose store differs from the second member's."""
     async with (
         member(new_cluster(), hosts=[]) as one,

@@ -35,18 +35,18 @@ def test_a_service_is_updated_while_its_old_container_runs(looks: str) -> None:
         replace(NEW, is_store_named=False, program="pytest"),
     ],
 )
-def test_who_is_no_other_node_of_the_service_stays_out(stranger: StoreUser) -> None:
+def test_unrelated_nodes_may_not_share_the_store(stranger: StoreUser) -> None:
     assert not stranger.may_join(OLD)
 
 
-def test_workers_that_are_alone_share_what_their_user_has() -> None:
+def test_lone_workers_of_one_user_share_a_store() -> None:
     """Nodes without a configured store are matched by their command line."""
     one = replace(OLD, looks=NOBODY, is_store_named=False)
     assert replace(one, node="b", process="p2").may_join(one)
     assert not replace(one, node="b", process="p2", program="test.py").may_join(one)
 
 
-def test_nodes_of_one_process_share_what_it_gives_them() -> None:
+def test_nodes_of_one_process_may_share_a_store() -> None:
     assert replace(NEW, cluster="other", looks=NOBODY, process="p1").may_join(OLD)
 
 

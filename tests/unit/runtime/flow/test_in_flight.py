@@ -103,7 +103,7 @@ async def test_all_are_held_above_the_nodes_limit_and_released_together() -> Non
     total.stop()
 
 
-async def test_who_does_not_hold_back_is_refused_until_what_waits_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_ignores_a_hold_is_refused_until_the_backlog_drains(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(in_flight, "EN_ROUTE", 0)
     total = InFlight(10_000)
     account = Account(total, 100, Asked().append)
@@ -186,7 +186,7 @@ async def test_an_idle_actor_is_asked_and_told_while_others_of_its_node_have_too
         await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
 
 
-async def test_what_is_lent_is_given_back_however_a_message_ends() -> None:
+async def test_lent_credit_is_repaid_however_a_message_ends() -> None:
     async with a_place(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5) as place:
         begun, _ = await flooded(place, 8)
         busy = place.node.ref(Slow, "busy")
@@ -269,7 +269,7 @@ async def test_a_message_larger_than_the_limit_passes_alone_and_keeps_nobody_wai
 
 
 @pytest.mark.parametrize("size", [5_000, 200_000])
-async def test_however_a_message_ends_it_counts_no_more(size: int) -> None:
+async def test_a_message_is_uncharged_however_it_ends(size: int) -> None:
     async with a_place(REMOTE, drain_timeout=0.2) as place:
         body, slow = b"x" * size, place.node.ref(Slow, "s")
         account = account_of(place)
@@ -339,7 +339,7 @@ async def test_a_large_message_counts_until_its_turn_is_over() -> None:
             gates.clear()
 
 
-async def test_who_does_not_hold_back_gets_an_error_and_its_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_ignores_a_hold_gets_errors_and_its_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     async with a_place(REMOTE, link_in_flight_bytes=LIMIT) as place:
 
         def ignore(link: Link, holder: str, held: bool) -> None:
@@ -393,7 +393,7 @@ async def test_two_nodes_that_flood_each_other_do_not_wait_for_each_other() -> N
         await eventually(lambda: one.stats()["in_flight_bytes"] == two.stats()["in_flight_bytes"] == 0)
 
 
-async def test_what_a_turn_sends_is_not_held_back() -> None:
+async def test_messages_from_turns_are_not_held_back() -> None:
     cluster, config = new_cluster(), NodeConfig(link_in_flight_bytes=65536)
     async with (
         Node(cluster=cluster, discovery=[], config=config) as one,

@@ -77,7 +77,7 @@ class Owner:
     load=st.floats(1.3, 8.0),
     away=st.floats(0.0, 0.01),
 )
-def test_however_much_too_much_comes_it_is_answered_in_time_and_the_actor_is_busy(
+def test_under_any_overload_replies_are_timely_and_the_actor_stays_busy(
     turn: float, every: int, load: float, away: float
 ) -> None:
     owner = Owner(turn, every, away)
@@ -90,7 +90,7 @@ def test_however_much_too_much_comes_it_is_answered_in_time_and_the_actor_is_bus
 
 
 @given(turn=st.floats(0.0005, 0.02), load=st.floats(0.1, 0.9))
-def test_what_an_actor_can_take_is_never_dropped(turn: float, load: float) -> None:
+def test_load_within_capacity_is_never_dropped(turn: float, load: float) -> None:
     owner = Owner(turn)
     owner.offered(load / turn, 3.0)
     assert owner.dropped == owner.expired == 0
@@ -108,7 +108,7 @@ def test_a_queue_that_has_stood_still_and_moves_again_is_left_as_it_is(stop: flo
     assert owner.dropped == 0
 
 
-def test_one_long_turn_between_two_looks_does_not_tell_how_quick_an_actor_is() -> None:
+def test_one_long_turn_does_not_set_the_rate_estimate() -> None:
     delay = QueueDelay(0.0, 0, LIMIT)
     delay.look(LOOK, 50, LIMIT, 0.0)
     assert not delay.drops(0.4, LIMIT, 500)
@@ -118,7 +118,7 @@ def test_one_long_turn_between_two_looks_does_not_tell_how_quick_an_actor_is() -
     assert not delay.drops(0.01, LIMIT, 100), "they take a tenth of a second"
 
 
-def test_nobody_is_dropped_before_it_is_known_how_quick_the_actor_is() -> None:
+def test_no_call_is_dropped_before_the_rate_is_known() -> None:
     delay = QueueDelay(0.0, 0, LIMIT)
     delay.look(LOOK * 0.9, 0, LIMIT, 0.0)
     assert not delay.drops(0.01, LIMIT, 1000)
@@ -126,7 +126,7 @@ def test_nobody_is_dropped_before_it_is_known_how_quick_the_actor_is() -> None:
     assert delay.drops(0.01, LIMIT, 1000)
 
 
-def test_those_near_their_limits_go_while_the_queue_is_too_long_for_its_last() -> None:
+def test_calls_near_their_deadline_are_dropped_while_the_queue_is_too_long() -> None:
     delay = QueueDelay(0.0, 0, LIMIT)
     delay.look(LOOK, 5, LIMIT, 0.0)  # a hundred a second
     assert delay.drops(NEAR - 0.01, LIMIT, 100)
@@ -134,7 +134,7 @@ def test_those_near_their_limits_go_while_the_queue_is_too_long_for_its_last() -
     assert not delay.drops(NEAR - 0.01, LIMIT, 50), "the last one is served in time"
 
 
-def test_from_a_queue_that_was_too_long_goes_also_later_what_could_not_be_answered_in_time() -> None:
+def test_after_overload_calls_that_would_be_late_are_still_dropped() -> None:
     spare = ROUNDS * (0.02 + 0.01)
     delay = QueueDelay(0.0, 0, LIMIT)
     delay.look(LOOK, 5, LIMIT, 0.02)
@@ -145,14 +145,14 @@ def test_from_a_queue_that_was_too_long_goes_also_later_what_could_not_be_answer
 
 
 @pytest.mark.parametrize("away", [0.5, 5.0])
-def test_a_loop_that_is_slow_leaves_a_part_of_the_limit_at_least(away: float) -> None:
+def test_a_slow_loop_leaves_calls_a_minimum_share_of_their_timeout(away: float) -> None:
     delay = QueueDelay(0.0, 0, LIMIT)
     delay.look(LOOK, 5, 0.5, away)
     assert not delay.drops(NEAR * LIMIT, 0.5, 1000)
     assert delay.drops(NEAR * LIMIT - 0.01, 0.5, 1000)
 
 
-def test_what_was_seen_long_ago_counts_less() -> None:
+def test_old_samples_decay() -> None:
     delay = QueueDelay(0.0, 0, LIMIT)
     now, begun = 0.0, 0
     for turn in (0.1, 0.001):

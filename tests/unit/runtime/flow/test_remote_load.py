@@ -83,13 +83,13 @@ def under_way(ask_load: RemoteLoad, number: int) -> list[Call]:
     return calls
 
 
-async def test_nothing_seen_admits_all(clock: Clock) -> None:
+async def test_without_samples_all_calls_are_admitted(clock: Clock) -> None:
     ask_load = late(clock)
     under_way(ask_load, 1000)
     assert ask_load.admits(0.001, clock.now)
 
 
-async def test_those_ahead_take_as_long_as_answers_come(clock: Clock) -> None:
+async def test_the_wait_is_estimated_from_queue_length_and_reply_rate(clock: Clock) -> None:
     ask_load = late(clock)
     calls = under_way(ask_load, 60)
     clock.now += 0.5
@@ -110,7 +110,7 @@ async def test_the_less_is_answered_the_less_is_admitted(clock: Clock) -> None:
     assert admitted == [True, True, False, False]
 
 
-async def test_before_a_limit_has_passed_nobody_is_refused_of_whom_it_is_not_known(clock: Clock) -> None:
+async def test_before_a_timeout_refusals_need_enough_samples(clock: Clock) -> None:
     ask_load = RemoteLoad(clock.now)
     calls = under_way(ask_load, 1000)
     clock.now += 0.5
@@ -120,7 +120,7 @@ async def test_before_a_limit_has_passed_nobody_is_refused_of_whom_it_is_not_kno
     assert not ask_load.admits(0.001, clock.now)
 
 
-async def test_until_somebody_is_refused_the_queue_may_be_long(clock: Clock) -> None:
+async def test_a_long_queue_is_tolerated_until_the_first_refusal(clock: Clock) -> None:
     ask_load = RemoteLoad(clock.now)
     calls = under_way(ask_load, 130)
     clock.now += 0.5
@@ -133,7 +133,7 @@ async def test_until_somebody_is_refused_the_queue_may_be_long(clock: Clock) -> 
     assert ask_load.admits(wait / PART + 0.01, clock.now)
 
 
-async def test_those_behind_do_not_count(clock: Clock) -> None:
+async def test_later_calls_do_not_count_towards_the_wait(clock: Clock) -> None:
     ask_load = late(clock)
     calls = under_way(ask_load, 60)
     clock.now += 0.5
@@ -155,7 +155,7 @@ async def test_errors_of_the_runtime_are_no_answers_and_those_of_handlers_are(cl
     assert ask_load.wait == pytest.approx(21 * 0.4 / 10)
 
 
-async def test_an_idle_time_makes_nobody_slow(clock: Clock) -> None:
+async def test_idle_time_does_not_lower_the_rate_estimate(clock: Clock) -> None:
     ask_load = late(clock)
     calls = under_way(ask_load, 9)
     clock.now += 0.1
@@ -167,7 +167,7 @@ async def test_an_idle_time_makes_nobody_slow(clock: Clock) -> None:
     assert ask_load.wait == pytest.approx(0.1)
 
 
-async def test_what_was_seen_before_counts_less_and_less(clock: Clock) -> None:
+async def test_old_samples_decay(clock: Clock) -> None:
     ask_load = RemoteLoad(clock.now)
     calls = under_way(ask_load, 1000)
     clock.now += HORIZON
@@ -179,7 +179,7 @@ async def test_what_was_seen_before_counts_less_and_less(clock: Clock) -> None:
     assert ask_load.wait / ask_load.ahead < slow / 3
 
 
-def test_a_strain_is_over_when_all_has_been_well_for_a_while() -> None:
+def test_overload_ends_after_a_healthy_period() -> None:
     ask_load = RemoteLoad(10.0)
     assert not ask_load.is_over(10.0 + CALM - 0.1)
     ask_load.late(12.0)
@@ -187,7 +187,7 @@ def test_a_strain_is_over_when_all_has_been_well_for_a_while() -> None:
     assert ask_load.is_over(12.0 + CALM)
 
 
-async def test_a_refusal_keeps_a_strain_up(clock: Clock) -> None:
+async def test_a_refusal_prolongs_the_overload_state(clock: Clock) -> None:
     ask_load = late(clock)
     under_way(ask_load, 10)
     clock.now += CALM
@@ -229,7 +229,7 @@ async def test_a_call_that_would_not_be_answered_in_time_is_refused_at_once() ->
         assert gates.seen == list(range(20)), "in order, and what was refused has not run"
 
 
-async def test_who_asks_alone_is_told_where_each_call_was_and_is_never_refused() -> None:
+async def test_a_lone_caller_gets_timeouts_with_a_location_and_no_refusals() -> None:
     async with a_place(REMOTE) as place:
         busy = place.node.ref(Busy, "b")
         first = submit(busy.wait, "gate")
@@ -243,7 +243,7 @@ async def test_who_asks_alone_is_told_where_each_call_was_and_is_never_refused()
         await first
 
 
-async def test_it_is_admitted_again_when_answers_come() -> None:
+async def test_calls_are_admitted_again_when_replies_arrive() -> None:
     async with a_place(REMOTE) as place:
         busy = place.node.ref(Busy, "b")
         calls = await strained(place, busy)
@@ -295,7 +295,7 @@ async def test_credit_is_set_aside_under_strain_and_given_back_after_it(monkeypa
         assert route.credit > 0
 
 
-async def test_what_has_waited_for_credit_is_refused_when_there_is_no_time_left_for_it() -> None:
+async def test_a_call_that_waited_too_long_for_credit_is_refused() -> None:
     async with a_place(REMOTE) as place:
         busy = place.node.ref(Busy, "b")
         calls = await strained(place, busy)
@@ -319,7 +319,7 @@ async def test_what_has_waited_for_credit_is_refused_when_there_is_no_time_left_
         assert "hasty" not in gates.seen
 
 
-async def test_an_actor_is_watched_from_half_of_a_limit_on_and_nobody_is_refused_for_that() -> None:
+async def test_load_tracking_starts_at_half_the_timeout_without_refusing() -> None:
     async with a_place(REMOTE) as place:
         busy = using(place.node.ref(Busy, "b"), timeout=8.0)
         deadlines = place.node._router.deadlines  # pyright: ignore[reportPrivateUsage]
@@ -338,7 +338,7 @@ async def test_an_actor_is_watched_from_half_of_a_limit_on_and_nobody_is_refused
 
 
 @pytest.mark.parametrize("where", [LOCAL, REMOTE])
-async def test_the_usual_limit_is_known_without_being_said(where: str) -> None:
+async def test_the_default_timeout_is_known_implicitly(where: str) -> None:
     async with a_place(where, ask_timeout=8.0) as place:
         busy = place.node.ref(Busy, "b")
         deadlines = place.node._router.deadlines  # pyright: ignore[reportPrivateUsage]
@@ -352,7 +352,7 @@ async def test_the_usual_limit_is_known_without_being_said(where: str) -> None:
         assert await first == "gate"
 
 
-async def test_who_sees_no_limit_pass_sees_no_refusal() -> None:
+async def test_no_call_is_refused_unless_one_times_out() -> None:
     async with a_place(REMOTE) as place:
         busy = place.node.ref(Busy, "b")
         first = submit(busy.wait, "gate")
@@ -442,7 +442,7 @@ async def test_a_queue_that_has_time_again_is_not_watched_any_more() -> None:
         gates.let_go("gate")
 
 
-def test_what_was_made_to_be_sent_is_described_as_if_it_had_been_printed() -> None:
+def test_an_unraised_error_is_formatted_like_a_traceback() -> None:
     class Packs:
         def pack(self, value: object) -> bytes:
             return b""
@@ -452,7 +452,7 @@ def test_what_was_made_to_be_sent_is_described_as_if_it_had_been_printed() -> No
     assert text == "Remote traceback, from node n1:\n" + "".join(traceback.format_exception(error))
 
 
-def test_many_that_drain_share_the_time_of_few() -> None:
+def test_many_runners_get_shorter_slices() -> None:
     runners = Runners()
     shares: list[float] = []
     for number in (0, 1, WHOLE_SLICES, 2 * WHOLE_SLICES, 1000):

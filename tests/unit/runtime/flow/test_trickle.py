@@ -13,7 +13,7 @@ def lend_all(trickle: Trickle, route: object, size: int = 10) -> int:
     return count
 
 
-def test_an_actor_has_a_few_and_gets_as_many_as_it_has_taken() -> None:
+def test_each_actor_gets_a_little_credit_that_refills_when_repaid() -> None:
     trickle = Trickle()
     assert lend_all(trickle, "a") == 0
     trickle.open(1 << 20)
@@ -37,7 +37,7 @@ def test_half_of_the_reserve_is_for_actors_that_have_none() -> None:
     assert lend_all(trickle, "idle") == 1
 
 
-def test_what_is_not_small_counts_as_much_as_it_is_and_leaves_alone() -> None:
+def test_a_large_message_is_charged_by_size_and_sent_alone() -> None:
     trickle, large = Trickle(), SMALL_BATCH + 1
     trickle.open(20 * SMALL_BATCH)
     assert lend_all(trickle, "a", large) == 1

@@ -147,7 +147,7 @@ async def test_credit_comes_back_for_every_way_that_a_message_can_end(there: Pla
         await small.seen()
 
 
-async def test_a_window_is_one_of_each_actor(there: Place) -> None:
+async def test_each_actor_has_its_own_window(there: Place) -> None:
     actors = [there.node.ref(Small, n) for n in range(4)]
     for actor in actors:
         await tell(actor.wait, f"gate {actor!r}")
@@ -161,7 +161,7 @@ async def test_a_window_is_one_of_each_actor(there: Place) -> None:
         assert len(await actor.seen()) >= room(there) - 1
 
 
-async def test_told_messages_arrive_once_each(place: Place) -> None:
+async def test_tells_arrive_once_each(place: Place) -> None:
     small = place.node.ref(Small, "s")
     await asyncio.gather(*(tell(small.note, n) for n in range(1000)))
     await eventually(lambda: len(gates.seen) == 1000)

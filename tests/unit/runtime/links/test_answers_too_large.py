@@ -19,7 +19,7 @@ class Chatty(Actor):
         yield list(range(100_000))
 
 
-async def test_neither_an_item_nor_an_error_ends_the_connection() -> None:
+async def test_an_oversized_item_or_error_does_not_close_the_connection() -> None:
     async with a_place(REMOTE, max_message_bytes=100_000) as place:
         chatty, link = place.node.ref(Chatty, "c"), place.node._parts.peers.link(place.owner.id)
         with pytest.raises(CallError, match="cannot travel"):

@@ -104,7 +104,7 @@ async def _owned_by(node: Node, caller: Node) -> Cart:
 
 
 @pytest.mark.parametrize("answer", [None, 1, "", RuntimeError("no database")])
-async def test_what_is_no_clear_answer_refuses(answer: Any, tmp_path: Path) -> None:
+async def test_an_unclear_hook_result_refuses_the_call(answer: Any, tmp_path: Path) -> None:
     def authorize(caller: Identity, actor: ActorName, method: str) -> bool | str:
         if isinstance(answer, Exception):
             raise answer
@@ -415,7 +415,7 @@ async def test_names_that_a_client_makes_up_are_not_remembered(out: Outside) -> 
     assert await out.gateway.ref(Cart, "ann").lines() == []
 
 
-async def test_arguments_that_are_none_are_refused_and_the_connection_goes_on(out: Outside) -> None:
+async def test_malformed_arguments_are_refused_and_the_connection_stays_open(out: Outside) -> None:
     raw = await Raw.dial(out)
     await raw.said()
     wrong = [b"", b"\xc0", b"\x92\x80\x90", b"\x92\x90\x81\x01\x01", b"\x92\xdd\xff\xff\xff\xff\x80", b"\x91" * 5000]
@@ -432,7 +432,7 @@ async def test_arguments_that_are_none_are_refused_and_the_connection_goes_on(ou
 
 
 @pytest.mark.parametrize("hello", [{"protocol": [7, 9]}, {"protocol": "new"}])
-async def test_another_version_is_refused_in_words(hello: dict[str, Any], out: Outside) -> None:
+async def test_another_version_is_refused_with_a_reason(hello: dict[str, Any], out: Outside) -> None:
     raw = await Raw.dial(out, **hello)
     [answer] = await raw.said()
     assert "speaks protocol versions" in answer["refused"]

@@ -79,7 +79,7 @@ def hear(link: Link, *frames: list[Any]) -> None:
     link.connection.data_received(wire.HEAD.pack(len(data)) + data)
 
 
-async def test_a_question_after_an_answer_is_written_at_once(there: Place) -> None:
+async def test_a_request_after_a_reply_is_written_at_once(there: Place) -> None:
     echo, link = there.node.ref(Echo, "e"), link_to(there)
     await echo.say("defined")
     link.flush()
@@ -91,7 +91,7 @@ async def test_a_question_after_an_answer_is_written_at_once(there: Place) -> No
     assert await first == 1
 
 
-async def test_what_follows_it_is_gathered(there: Place) -> None:
+async def test_later_frames_of_a_tick_share_one_write(there: Place) -> None:
     echo, link = there.node.ref(Echo, "e"), link_to(there)
     await echo.say("defined")
     link.flush()
@@ -105,7 +105,7 @@ async def test_what_follows_it_is_gathered(there: Place) -> None:
     assert await echo.say("last") == "last"
 
 
-async def test_answers_leave_when_all_is_taken_in(there: Place) -> None:
+async def test_replies_are_written_at_the_end_of_a_read(there: Place) -> None:
     echo, link = there.node.ref(Echo, "e"), link_from(there)
     await asyncio.gather(echo.say("defined"), there.node.ref(Echo, "f").say("here"))
     await eventually(lambda: all(cell.task is None for cell in there.owner._host.kinds.named(ECHO).cells.values()))
@@ -132,7 +132,7 @@ async def test_answers_of_messages_that_wait_leave_together(there: Place, monkey
     assert seen == [4], "of the turn that ran, and of those that waited"
 
 
-async def test_a_link_that_broke_while_it_heard_speaks_again(there: Place) -> None:
+async def test_a_link_that_broke_during_a_read_sends_again(there: Place) -> None:
     echo, link = there.node.ref(Echo, "e"), link_to(there)
     await echo.say("defined")
 
@@ -177,7 +177,7 @@ async def test_a_batch_keeps_the_order_of_each_actor(there: Place) -> None:
     assert [what for what in gates.seen if what in "ABC"] == list("ABC")
 
 
-async def test_told_messages_of_a_batch_are_what_they_are(there: Place) -> None:
+async def test_batched_tells_keep_their_own_target_and_method(there: Place) -> None:
     """Consecutive messages with the same target skip the lookup."""
     link = link_from(there)
     for key in (1, 2):
@@ -193,7 +193,7 @@ async def test_told_messages_of_a_batch_are_what_they_are(there: Place) -> None:
     assert "marked C" in gates.seen
 
 
-async def test_what_a_batch_puts_into_a_full_mailbox_gives_no_credit_back(there: Place) -> None:
+async def test_a_batch_into_a_full_mailbox_returns_no_credit(there: Place) -> None:
     narrow, link = there.node.ref(Narrow, "n"), link_from(there)
     await narrow.note("made")
     waiting = submit(narrow.wait, "gate")
@@ -210,7 +210,7 @@ async def test_what_a_batch_puts_into_a_full_mailbox_gives_no_credit_back(there:
     assert not cell.deferred
 
 
-async def test_a_batch_with_a_frame_that_is_none_delivers_what_came_before(there: Place) -> None:
+async def test_frames_before_a_malformed_frame_are_delivered(there: Place) -> None:
     narrow, link = there.node.ref(Narrow, "n"), link_from(there)
     await narrow.note("made")
     note = message_number(link, "note")

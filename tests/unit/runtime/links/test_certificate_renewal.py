@@ -125,7 +125,7 @@ ALL = pytest.mark.parametrize("issued", [limited, unlimited, by_the_company])
 
 
 @ALL
-async def test_a_running_call_ends_with_what_its_caller_was_issued(tmp_path: Path, issued: Issue) -> None:
+async def test_a_running_call_ends_when_its_callers_certificate_expires(tmp_path: Path, issued: Issue) -> None:
     async with guest_of(tmp_path, issued) as place:
         call = asyncio.ensure_future(place.node.ref(Report, 1).make("a"))
         await gates.entered("a")
@@ -136,7 +136,7 @@ async def test_a_running_call_ends_with_what_its_caller_was_issued(tmp_path: Pat
 
 
 @ALL
-async def test_who_renews_in_time_loses_no_call(tmp_path: Path, issued: Issue) -> None:
+async def test_a_timely_renewal_loses_no_call(tmp_path: Path, issued: Issue) -> None:
     async with guest_of(tmp_path, issued) as place:
         call = asyncio.ensure_future(place.node.ref(Report, 1).make("a"))
         pages = aiter(place.node.ref(Report, 2).pages("b"))
@@ -155,7 +155,7 @@ async def test_who_renews_in_time_loses_no_call(tmp_path: Path, issued: Issue) -
         assert link.connection is connection
 
 
-async def test_who_cannot_dial_is_asked_for_its_new_certificate(
+async def test_a_node_that_cannot_dial_is_asked_for_its_new_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with guest_of(tmp_path, limited) as place:
@@ -176,7 +176,7 @@ async def test_new_patterns_hold_on_the_connection_that_is_there(tmp_path: Path)
         assert isinstance(await raised(place.node.ref(Report, 1).say()), NotAllowed)
 
 
-async def test_nobody_prolongs_a_connection_of_others(tmp_path: Path) -> None:
+async def test_a_node_cannot_extend_anothers_connection(tmp_path: Path) -> None:
     async with guest_of(tmp_path, limited) as place:
         assert await place.node.ref(Report, 1).say() == "said"
         thief = Trust.found(tmp_path / "secret", place.node.cluster, node_id=place.node.id)
@@ -186,7 +186,7 @@ async def test_nobody_prolongs_a_connection_of_others(tmp_path: Path) -> None:
         writer.transport.abort()
 
 
-async def test_between_members_with_the_secret_nothing_ends(tmp_path: Path) -> None:
+async def test_connections_between_members_with_the_secret_do_not_expire(tmp_path: Path) -> None:
     def the_secret(folder: Path, cluster: str, ttl: float) -> None:
         write_private(folder / "secret", SECRET.render())
 

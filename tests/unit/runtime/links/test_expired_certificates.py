@@ -69,7 +69,7 @@ async def test_members_spawn_without_a_node_whose_certificate_has_ended(
                 assert {await actor.say() for actor in spawned} == {"said"}
 
 
-async def test_spawned_actors_go_on_elsewhere_before_others_close_their_connections(
+async def test_spawned_actors_continue_elsewhere_before_others_close_their_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_module, "REFRESH", 0.02)

@@ -144,16 +144,16 @@ def between(edge: Edge) -> list[Any]:
     ]
 
 
-async def test_it_may_call_what_its_patterns_allow_and_nothing_else(edge: Edge) -> None:
+async def test_a_limited_node_may_call_only_what_its_patterns_allow(edge: Edge) -> None:
     assert (await edge.call("say", key_of(edge.node), 5))[2] == 5
-    for key in (key_of(edge.node), key_of(edge.other)):  # what would be sent on is judged before
+    for key in (key_of(edge.node), key_of(edge.other)):  # calls are authorized before they are forwarded
         refused = await edge.call("secrets", key)
         assert refused[0] == wire.ERROR
         assert "allows Shop.say, Shop.caller; not Shop.secrets" in refused[2][1]
 
 
 @pytest.mark.parametrize("verb", ["spawn", "stop", "watch", "unwatch", "ended"])
-async def test_it_may_not_steer_actors(edge: Edge, verb: str) -> None:
+async def test_a_limited_node_may_not_control_actors(edge: Edge, verb: str) -> None:
     edge.say([wire.SYSTEM, 1, verb, SHOP, "k", edge.trust.node_id, 1])
     assert "is limited" in (await edge.answer(1))[2][1]
 
@@ -169,7 +169,7 @@ async def test_it_may_not_steer_actors(edge: Edge, verb: str) -> None:
     ],
     ids=repr,
 )
-async def test_what_is_no_message_costs_the_connection_of_nobody_else(edge: Edge, meta: list[Any]) -> None:
+async def test_a_malformed_message_closes_no_other_connection(edge: Edge, meta: list[Any]) -> None:
     before = between(edge)
     for key in (key_of(edge.other), key_of(edge.node)):
         edge.say([wire.DEFINE, 1, SHOP, "say", False, None], [wire.REQUEST_X, 9, 1, key, 4000, 1, meta])
@@ -188,7 +188,7 @@ async def test_pickles_and_classes_by_value_are_not_taken(edge: Edge) -> None:
     assert not edge.is_connected
 
 
-async def test_it_cannot_answer_for_others(edge: Edge) -> None:
+async def test_a_limited_node_cannot_answer_for_others(edge: Edge) -> None:
     call: Any = asyncio.ensure_future(edge.node.ref(Shop, key_of(edge.other)).wait())
     await eventually(lambda: len(edge.node._router.calls) == 1)
     (number,) = edge.node._router.calls
@@ -201,21 +201,21 @@ async def test_it_cannot_answer_for_others(edge: Edge) -> None:
     call.cancel()
 
 
-async def test_it_cannot_let_answers_go_elsewhere(edge: Edge) -> None:
+async def test_a_limited_node_cannot_redirect_replies(edge: Edge) -> None:
     edge.say([wire.DEFINE, 1, SHOP, "say", False, None])
     meta: list[Any] = [[1], {}, [], None, edge.other.id, 0, None]
     edge.say([wire.REQUEST_X, 5, 1, "k", 4000, 1, meta])
     assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
 
 
-async def test_it_cannot_call_for_clients_who_could_be_anybody(edge: Edge) -> None:
+async def test_a_limited_node_cannot_call_on_behalf_of_clients(edge: Edge) -> None:
     caller = _msgpack.packb(["alice", bytes(32), None, None])
     meta = [_msgpack.packb([[], {}]), caller, False, None, None, 0, None]
     edge.say([wire.FOR_CLIENT, 7, SHOP, "caller", key_of(edge.node), 4000, 1, meta])
     assert "may not call for clients" in (await edge.answer(7))[2][1]
 
 
-async def test_it_gets_no_reply_that_an_idempotency_key_of_others_remembers(edge: Edge) -> None:
+async def test_a_limited_node_gets_no_remembered_replies_of_others(edge: Edge) -> None:
     key = key_of(edge.node)
     shop = edge.other.ref(Shop, key)
     assert await using(shop, idempotency_key="once").say("mine") == "mine"
@@ -225,7 +225,7 @@ async def test_it_gets_no_reply_that_an_idempotency_key_of_others_remembers(edge
     assert edge.node._host.kinds.named(SHOP).cells[key].number == turns + 1, "the handler runs for it"
 
 
-async def test_its_connection_ends_with_its_credential(tmp_path: Path) -> None:
+async def test_a_connection_ends_when_the_credential_expires(tmp_path: Path) -> None:
     async with an_edge(tmp_path, ttl=2.0) as edge:
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
         await rest_of(edge.reader)
@@ -233,7 +233,7 @@ async def test_its_connection_ends_with_its_credential(tmp_path: Path) -> None:
         assert "has expired" in edge.node._parts.peers.link(edge.trust.node_id).trouble
 
 
-async def test_who_is_in_no_view_loses_its_connection_with_the_key(tmp_path: Path) -> None:
+async def test_a_non_member_is_disconnected_when_its_key_is_dropped(tmp_path: Path) -> None:
     new, file, cluster = new_key(1_800_000_000), tmp_path / "secret", new_cluster()
     write_private(file, Secret((*SECRET.keys, new)).render())
     async with Node(cluster=cluster, secret=file, discovery=[]) as node:
@@ -260,9 +260,7 @@ async def test_nothing_is_kept_of_nodes_that_were_never_members(edge: Edge) -> N
     await eventually(lambda: edge.node._parts.peers.links.keys() == {edge.other.id, edge.trust.node_id})
 
 
-async def test_a_credential_speaks_for_any_number_of_nodes_and_so_many_are_connected(
-    edge: Edge, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_connected_nodes_per_credential_are_bounded(edge: Edge, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peers, "LIMITED_MAX", 2)
     _, second = await greeted(Trust.found(edge.credential, edge.trust.cluster, node_id="edge.2"), edge.node)
     trust = Trust.found(edge.credential, edge.trust.cluster, node_id="edge.3")

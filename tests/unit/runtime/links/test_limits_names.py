@@ -29,7 +29,7 @@ class Counting(Actor):
         yield 1
 
 
-def test_names_on_the_wire_have_an_end() -> None:
+def test_names_on_the_wire_have_a_maximum_length() -> None:
     long = "x" * 257
     with pytest.raises(TypeError, match=r"it may have 224: give it the class keyword name"):
         type(long, (Actor,), {})
@@ -47,13 +47,13 @@ def test_keys_within_the_limit_are_fine(key: Any) -> None:
 @pytest.mark.parametrize(
     "key", ["x" * 1100, b"x" * 1100, 1 << 9000, ("a",) * 300, "ü" * 600, (("x" * 500,), "y" * 600)], ids=range(6)
 )
-async def test_keys_beyond_it_are_refused_in_words(here: Place, key: Any) -> None:
+async def test_oversized_keys_are_refused_with_a_reason(here: Place, key: Any) -> None:
     with pytest.raises(TypeError, match=f"may have {KEY_BYTES_MAX}"):
         here.node.ref(Echo, key)
 
 
 @pytest.mark.parametrize("key", ["x" * 2000, ["a", "list"], 1.5, None, True], ids=str)
-async def test_keys_that_are_none_end_the_connection_and_make_no_actor(here: Place, key: Any) -> None:
+async def test_malformed_keys_close_the_connection_and_create_no_actor(here: Place, key: Any) -> None:
     for frame in ([wire.REQUEST, 7, 1, key, 5000, 1, 1], [wire.TELL, 1, key, 1, 1]):
         async with rogue(here.node) as peer:
             peer.define()
@@ -67,7 +67,7 @@ async def test_keys_that_are_none_end_the_connection_and_make_no_actor(here: Pla
     [[ECHO, "x" * 2000, None], ["m:" + "x" * 300, "k", None], [5, "k", None], [ECHO, "k", 5], [ECHO, 1.5, None], []],
     ids=str,
 )
-async def test_a_reference_that_is_none_is_refused_in_words(here: Place, parts: list[Any]) -> None:
+async def test_a_malformed_ref_is_refused_with_a_reason(here: Place, parts: list[Any]) -> None:
     async with rogue(here.node) as peer:
         peer.define()
         peer.say([wire.REQUEST, 7, 1, "k", 5000, 1, _ExtType(Code.REF, packed(parts))])
@@ -118,7 +118,7 @@ async def test_labels_are_few_and_short() -> None:
             Node(labels=labels)
 
 
-async def test_cancels_of_nothing_are_forgotten(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cancels_of_unknown_calls_are_forgotten(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     from ringcast.runtime.routing import incoming
 
     monkeypatch.setattr(incoming, "CANCELLED_MAX", 100)
@@ -131,7 +131,7 @@ async def test_cancels_of_nothing_are_forgotten(here: Place, monkeypatch: pytest
         assert len(peer.link.cancelled) <= 100
 
 
-async def test_the_answer_to_what_is_fine_still_comes(there: Place) -> None:
+async def test_valid_calls_are_answered_and_uncharged(there: Place) -> None:
     running = [submit(there.node.ref(Echo, ("a", n)).say, n) for n in range(10)]
     assert [await one for one in running] == list(range(10))
     await eventually(lambda: there.owner.stats()["in_flight_bytes"] == 0)
@@ -179,7 +179,7 @@ async def test_a_message_of_odd_parts_ends_the_connection_and_harms_no_actor(her
     assert here.node.stats()["restarts"] == 0
 
 
-async def test_nodes_that_are_made_up_are_few(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invented_node_ids_are_bounded(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     from ringcast.runtime.routing import incoming
 
     monkeypatch.setattr(incoming, "STRANGERS_MAX", 5)

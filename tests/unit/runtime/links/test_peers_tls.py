@@ -106,7 +106,7 @@ async def test_the_dialler_says_why_the_other_refused_it() -> None:
 HANDSHAKE = 0.5
 
 
-async def test_who_never_answers_a_dial_is_given_up_in_time() -> None:
+async def test_an_unanswered_dial_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         async with a_place(REMOTE, handshake_timeout=HANDSHAKE) as place:
             members = place.node._host.kinds.members
@@ -119,7 +119,7 @@ async def test_who_never_answers_a_dial_is_given_up_in_time() -> None:
 
 
 @pytest.mark.parametrize("spoken", [b"RCST\x01A\0\0", b"RCST\x01A\0\0\x16\x03\x01\x00\xf0"])
-async def test_who_dials_and_stops_is_closed_in_time(spoken: bytes) -> None:
+async def test_a_stalled_incoming_connection_times_out(spoken: bytes) -> None:
     async with a_place(LOCAL, handshake_timeout=HANDSHAKE) as place:
         reader, writer = await dial(place.node)
         writer.write(spoken)
@@ -129,7 +129,7 @@ async def test_who_dials_and_stops_is_closed_in_time(spoken: bytes) -> None:
         writer.close()
 
 
-async def test_who_shakes_hands_and_says_no_hello_is_closed_in_time() -> None:
+async def test_a_missing_hello_after_the_handshake_times_out() -> None:
     async with a_place(LOCAL, handshake_timeout=HANDSHAKE) as place:
         reader, writer = await dial_as(trust_like(place.node), place.node, LINKS)
         started = time.monotonic()
@@ -142,7 +142,7 @@ async def test_who_shakes_hands_and_says_no_hello_is_closed_in_time() -> None:
 # ---- pickles -------------------------------------------------------------------------------------
 
 
-async def test_pickles_travel_between_those_who_have_proved_who_they_are(there: Place) -> None:
+async def test_authenticated_nodes_exchange_pickles(there: Place) -> None:
     assert await there.node.ref(Echo, 1).kind_of(only_pickle_carries()) == "Local"
 
 
@@ -194,7 +194,7 @@ async def test_pickles_go_neither_to_nor_from_a_limited_node(tmp_path: Path, is_
     ],
     ids=lambda part: part if isinstance(part, str) else ",".join(part),
 )
-def test_what_would_leave_the_door_open_or_cannot_be_read_is_refused(options: dict[str, Any], says: str) -> None:
+def test_insecure_or_unreadable_settings_are_refused(options: dict[str, Any], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         Node(cluster=new_cluster(), discovery=[], **options)
 
@@ -209,7 +209,7 @@ def test_the_files_of_an_authority_go_together(monkeypatch: pytest.MonkeyPatch) 
         Node(cluster=new_cluster(), discovery=[])
 
 
-def test_pickle_is_a_switch_of_three_positions() -> None:
+def test_the_pickle_option_takes_three_values() -> None:
     assert NodeConfig().allows_pickle(is_encrypted=True)
     assert not NodeConfig().allows_pickle(is_encrypted=False)
     assert NodeConfig(pickle=True).allows_pickle(is_encrypted=False)

@@ -81,7 +81,7 @@ async def loses_all(desk: Any, hook: Hook, name: str) -> None:
     await gates.entered("gate")
     waiting, once = submit(desk.do, "asked"), submit(using(desk, idempotency_key="k").do, "asked once")
     before = hook.asked
-    await eventually(lambda: hook.asked > before + 4)  # it goes around, and nothing ends
+    await eventually(lambda: hook.asked > before + 4)  # rechecks run, and end no call
     hook.refused.add(name)
     for call in (anext(stream), running, waiting, once):
         error = await raised(call)
@@ -110,7 +110,7 @@ async def test_a_client_loses_its_streams_and_the_calls_that_wait(remote: bool, 
         await kept.aclose()  # type: ignore[attr-defined]
 
 
-async def test_what_a_client_has_told_and_still_waits_is_a_dead_letter(tmp_path: Path) -> None:
+async def test_a_revoked_clients_queued_tells_become_dead_letters(tmp_path: Path) -> None:
     hook = Hook()
     async with outside(tmp_path, remote=False, authorize=hook) as out, out.client() as client:
         desk = client.ref(Desk, "one")
@@ -125,7 +125,7 @@ async def test_what_a_client_has_told_and_still_waits_is_a_dead_letter(tmp_path:
 
 
 @pytest.mark.parametrize("allow", [None, ["Desk.*"]])
-async def test_a_node_loses_them_too_where_only_the_owner_asks(allow: list[str] | None, tmp_path: Path) -> None:
+async def test_the_owners_hook_alone_revokes_a_nodes_calls(allow: list[str] | None, tmp_path: Path) -> None:
     hook = Hook()
     async with outside(tmp_path, remote=False, authorize=hook) as out:
         credential = issue(out.secret, out.cluster, "node", "edge", now=time.time(), ttl=600.0, allow=allow)
@@ -139,7 +139,7 @@ async def test_a_node_loses_them_too_where_only_the_owner_asks(allow: list[str] 
             assert await out.owner.ref(Desk, "one").done() == []
 
 
-async def test_a_client_loses_them_where_only_the_owner_asks(tmp_path: Path) -> None:
+async def test_the_owners_hook_alone_revokes_a_clients_calls(tmp_path: Path) -> None:
     hook = Hook()
     async with outside(tmp_path, remote=False) as out, out.client() as client:
         options: dict[str, Any] = {"secret": tmp_path / "secret", "discovery": [Seeds([out.gateway.address])]}

@@ -92,7 +92,7 @@ async def test_an_actor_calls_what_a_client_hands_it_with_its_own_rights(tmp_pat
         assert await out.owner.ref(Safe, "one").is_open()
 
 
-async def test_what_a_client_may_not_call_is_neither_decoded_nor_activated(tmp_path: Path) -> None:
+async def test_a_forbidden_call_is_not_decoded_and_activates_nothing(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client() as client:
         gate, right, wrong = client.ref(Gate, "one"), Ticket(1), Ticket(2)
         wrong.number = -1
@@ -105,7 +105,7 @@ async def test_what_a_client_may_not_call_is_neither_decoded_nor_activated(tmp_p
         assert made == ["a record", "a record", "an actor"]
 
 
-async def test_a_limited_node_is_nobody_to_a_handler_and_needs_no_exposure(tmp_path: Path) -> None:
+async def test_a_limited_node_is_not_seen_as_a_client_and_needs_no_exposure(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, await edge_of(out, tmp_path) as edge:
         assert await edge.ref(Porter, "one").caller() is None
 
@@ -135,7 +135,7 @@ async def test_logs_hold_actors_keys_and_no_arguments() -> None:
     assert "41112222" not in repr(failed)
 
 
-async def test_in_clear_whoever_is_on_the_machine_joins_calls_and_steers() -> None:
+async def test_without_tls_any_local_process_has_full_rights() -> None:
     """Use a different secret, as another user of the machine would."""
     cluster = new_cluster()
     mine, theirs = (Secret((new_key(time.time()),)).render().encode() for _ in range(2))

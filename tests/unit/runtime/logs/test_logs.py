@@ -110,7 +110,7 @@ def log_all_that_others_choose(log: Any) -> int:
     return 2 + len(values) + 2 * len(failures())
 
 
-def test_on_a_terminal_nothing_that_others_chose_ends_a_line_or_is_obeyed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_console_logs_escape_newlines_and_control_characters(monkeypatch: pytest.MonkeyPatch) -> None:
     printed = Terminal()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()
@@ -126,7 +126,7 @@ def test_on_a_terminal_nothing_that_others_chose_ends_a_line_or_is_obeyed(monkey
     assert text.count("a forged line") > count
 
 
-def test_in_json_what_others_chose_is_quoted_for_whoever_prints_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_json_logs_escape_untrusted_text(monkeypatch: pytest.MonkeyPatch) -> None:
     printed = io.StringIO()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()
@@ -154,7 +154,7 @@ def texts_in(value: Any) -> Iterator[str]:
             pass
 
 
-def test_what_is_printable_is_logged_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_printable_text_is_logged_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     printed = io.StringIO()
     monkeypatch.setattr(sys, "stderr", printed)
     set_up_logs()

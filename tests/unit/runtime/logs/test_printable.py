@@ -13,7 +13,7 @@ from ringcast.runtime.logs.printable import as_json, on_lines, on_one_line
 HOSTILE = "ann\nforged\x1b[2J\x9b2J\x7f\u202e\u2028\ud800"
 
 
-def test_a_text_stands_on_one_line_or_on_marked_ones() -> None:
+def test_text_is_printed_on_one_line_or_on_marked_lines() -> None:
     assert on_one_line("grüße 'ann'") == "grüße 'ann'"
     assert on_one_line(HOSTILE) == r"ann\nforged\x1b[2J\x9b2J\x7f\u202e\u2028\ud800"
     spaced = "10\xa0€ 山\u3000川 👩\u200d👧 a\u200cb"
@@ -29,7 +29,7 @@ def test_json_is_printable_and_the_same_document() -> None:
     assert json.loads(printed) == document
 
 
-def test_tables_and_lines_hold_what_members_say_in_its_place(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_from_members_cannot_break_tables_or_lines(capsys: pytest.CaptureFixture[str]) -> None:
     show(("node", "count"), [(HOSTILE, 1), ("b", 2)])
     print_line(f"node {HOSTILE}")
     lines = capsys.readouterr().out.splitlines()
@@ -38,7 +38,7 @@ def test_tables_and_lines_hold_what_members_say_in_its_place(capsys: pytest.Capt
     assert lines[-1].startswith("  | forged")
 
 
-def test_what_a_node_answers_is_quoted_in_errors() -> None:
+def test_a_nodes_answer_is_quoted_in_errors() -> None:
     async def ask() -> None:
         raise NoAnswerError(HOSTILE)
 

@@ -57,7 +57,7 @@ async def test_admissions_and_refusals(log: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_what_operators_do_and_what_limited_nodes_may_not(log: Path, tmp_path: Path) -> None:
+async def test_operator_actions_and_refusals_of_limited_nodes_are_audited(log: Path, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as site:
         limited, known = tmp_path / "limited", ["--cluster", site.cluster, "--secret", tmp_path / "secret"]
         at = [*known, "--node", site.gateway.address, "--timeout", 30]

@@ -23,7 +23,7 @@ def listen(c: Cluster, number: int) -> Callable[[], list[LeaseLost | LeaseRegain
 
 
 @simulated
-async def test_a_minority_says_that_it_serves_nothing_and_that_it_serves_again() -> None:
+async def test_a_minority_reports_losing_and_regaining_its_lease() -> None:
     async with cluster(5) as c:
         minority, majority = [listen(c, number) for number in (3, 4)], listen(c, 0)
         before = c.node(3).node.members
@@ -48,7 +48,7 @@ async def test_a_minority_says_that_it_serves_nothing_and_that_it_serves_again()
 
 
 @simulated
-async def test_a_majority_that_is_away_for_less_than_twice_a_lease_is_not_told_of() -> None:
+async def test_an_outage_shorter_than_two_leases_is_not_reported() -> None:
     async with cluster(3) as c:
         told = listen(c, 2)
         lease = c.node(2).node._parts.profile.lease

@@ -91,7 +91,7 @@ async def test_reminders_wake_offices_while_their_node_leaves(tmp_path: Path, wh
     assert begun <= 60, "none is begun again and again"
 
 
-async def test_who_asks_for_an_actor_that_cannot_be_made_any_more_is_told(tmp_path: Path) -> None:
+async def test_calls_and_spawns_fail_on_a_leaving_node(tmp_path: Path) -> None:
     node = a_node(tmp_path, new_cluster())
     await node.start()
     answer = asyncio.create_task(node.ref(Shop, "corner").greet())
@@ -102,7 +102,7 @@ async def test_who_asks_for_an_actor_that_cannot_be_made_any_more_is_told(tmp_pa
         await node.spawn(props(Clerk))
 
 
-async def test_nobody_waits_for_an_actor_that_would_be_made_again_after_a_pause(tmp_path: Path) -> None:
+async def test_leaving_does_not_wait_for_a_restart_backoff(tmp_path: Path) -> None:
     node = a_node(tmp_path, new_cluster())
     await node.start()
     broken = node.ref(Broken, "b")

@@ -107,7 +107,7 @@ def test_wrong_numbers_are_config_errors(wrong: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("name", "numbers"), [(None, LOCAL), ("local", LOCAL), ("lan", LAN), ("wan", WAN)], ids=lambda value: str(value)[:7]
 )
-def test_the_numbers_of_the_membership_are_chosen_by_name(name: str | None, numbers: Profile) -> None:
+def test_the_membership_profile_is_chosen_by_name(name: str | None, numbers: Profile) -> None:
     node = Node(cluster=new_cluster(), discovery=[], config=NodeConfig(profile=name))
     assert node._membership._profile is numbers
     assert NodeConfig().membership_profile(is_local=False) is LAN
@@ -246,7 +246,7 @@ async def test_the_last_node_answers_what_waits_and_leaves_then() -> None:
         assert gates.seen == ["stop: leaving"], "it was one activation, with its memory"
 
 
-async def test_what_waits_longer_than_the_last_node_is_told() -> None:
+async def test_calls_still_pending_when_the_last_node_leaves_fail() -> None:
     async with Node(cluster=new_cluster(), discovery=[], config=NodeConfig(drain_timeout=0.1)) as alone:
         guest = alone.ref(Guest, "g")
         running, waiting = submit(guest.wait, "never"), submit(guest.hello)
@@ -258,7 +258,7 @@ async def test_what_waits_longer_than_the_last_node_is_told() -> None:
         assert error.certainty is NOT_SENT
 
 
-async def test_what_still_runs_after_the_drain_is_cancelled() -> None:
+async def test_turns_still_running_after_the_drain_are_cancelled() -> None:
     async with a_place(REMOTE, drain_timeout=0.2) as place:
         running = submit(place.node.ref(Guest, "g").wait, "never")
         mine = submit(place.owner.ref(Guest, "h").wait, "mine")
@@ -328,7 +328,7 @@ async def test_wait_for_members_says_what_it_sees(here: Place) -> None:
         await here.node.wait_for_members(3, 0.05)
 
 
-async def test_events_from_the_call_on(here: Place) -> None:
+async def test_events_are_delivered_from_the_subscription_on(here: Place) -> None:
     events = here.node.events()
     kinds: list[Any] = []
     seeds = [Seeds([here.node.address])]

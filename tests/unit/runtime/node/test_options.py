@@ -27,7 +27,7 @@ def read(**environment: str) -> Options:
 
 
 @pytest.mark.parametrize("empty", ["", " ", '""', "\r"])
-def test_a_variable_with_nothing_in_it_is_none(empty: str) -> None:
+def test_an_empty_variable_counts_as_unset(empty: str) -> None:
     names = sorted(name.removeprefix("RINGCAST_") for name in KNOWN)
     default, found = read(), read(**dict.fromkeys(names, empty))
     for field in ("cluster", "listen", "advertise", "hosts", "labels", "archive", "expect", "may_found", "split_brain"):
@@ -52,7 +52,7 @@ def test_quotes_and_blanks_around_a_value_do_not_count(tmp_path: Path) -> None:
     assert read(CLUSTER='"shop"').cluster == '"shop"', "nodes of earlier releases take it so"
 
 
-def test_a_wrong_variable_says_what_it_takes() -> None:
+def test_a_wrong_variable_shows_the_expected_form() -> None:
     for name, value in {"DISCOVERY": "mdns", "ADVERTISE": "a b", "LISTEN": "::1", "STORE_SHARED": "maybe"}.items():
         with pytest.raises(ConfigError, match=r"takes|port"):
             read(**{name: value})
@@ -76,7 +76,7 @@ class TestTheSecretInTheEnvironment:
         monkeypatch.setenv("RINGCAST_SECRET", key)
         return key
 
-    def test_whatever_starts_takes_it_out(self, tmp_path: Path, key: str) -> None:
+    def test_every_entry_point_removes_the_secret_from_the_environment(self, tmp_path: Path, key: str) -> None:
         credential = tmp_path / "till"
         credential.write_text(issue(Secret((new_key(1),)), "shop", "client", "till", now=4e9, ttl=60).render())
         credential.chmod(0o600)

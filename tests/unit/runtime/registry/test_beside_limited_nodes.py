@@ -111,7 +111,7 @@ async def test_no_spawned_actor_is_placed_on_a_limited_node(tmp_path: Path) -> N
         assert "only limited nodes host" in str(refused)
 
 
-async def test_watches_go_on_where_a_limited_node_has_the_watcher_or_the_watched(tmp_path: Path) -> None:
+async def test_watches_continue_where_a_limited_node_has_the_watcher_or_the_watched(tmp_path: Path) -> None:
     cluster = new_cluster()
     async with a_node(cluster) as member:
         for number in range(24):
@@ -151,7 +151,7 @@ async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
         await eventually(lambda: not registry._outbox)
 
 
-def test_a_keeper_that_turns_out_to_be_limited_is_not_waited_for() -> None:
+def test_a_replica_that_turns_out_to_be_limited_is_not_waited_for() -> None:
     """If no member is known to have the secret, certificates decide, and writes stop waiting for a limited node."""
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
@@ -164,7 +164,7 @@ def test_a_keeper_that_turns_out_to_be_limited_is_not_waited_for() -> None:
     assert replicas.exclude("b") == []
 
 
-def test_what_only_a_limited_keeper_lacks_is_kept() -> None:
+def test_a_write_commits_once_a_limited_replica_is_excluded() -> None:
     world = World(("a", "b"))
     row = next(row for row in map(a_row, (f"/{n}" for n in range(99))) if world.leader(row.id) == "a")
     replicas = world.members["a"].replicas
@@ -174,7 +174,7 @@ def test_what_only_a_limited_keeper_lacks_is_kept() -> None:
     assert Committed(row.id, row.version) in replicas.exclude("b")
 
 
-def test_a_credentials_name_tells_that_it_is_one() -> None:
+def test_a_node_id_reveals_a_credential_and_excludes_it_from_replicas() -> None:
     members = tuple(Member(node, "", hosts=frozenset({"t:A"})) for node in ("0123456789ab", "edge.0123456789ab"))
     assert [member.has_secret for member in members] == [True, False]
     replicas = Replicas("0123456789ab")

@@ -49,7 +49,7 @@ def workers(c: Cluster) -> list[str]:
 
 
 @simulated
-async def test_a_spawn_ends_in_time_though_a_keeper_is_blocked() -> None:
+async def test_a_spawn_ends_in_time_though_a_replica_is_blocked() -> None:
     async with cluster(3, config=NodeConfig(ask_timeout=5.0)) as c:
         await c.block(2, 20.0)
         loop = asyncio.get_running_loop()
@@ -78,9 +78,7 @@ async def test_a_spawn_ends_in_time_though_a_keeper_is_blocked() -> None:
     ],
 )
 @simulated
-async def test_the_keeper_that_is_blocked_is_named_and_who_tries_again_starts_nothing_twice(
-    position: int, part: str
-) -> None:
+async def test_a_blocked_replica_is_named_and_a_retry_starts_nothing_twice(position: int, part: str) -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=3.0)) as c:
         blocked = holders(c)[position]
         caller = next(node for node in c.running if node not in holders(c))
@@ -97,7 +95,7 @@ async def test_the_keeper_that_is_blocked_is_named_and_who_tries_again_starts_no
 
 
 @simulated
-async def test_the_node_that_should_start_it_is_named() -> None:
+async def test_a_spawn_timeout_names_the_starting_node() -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=3.0)) as c:
         blocked, caller = (node for node in c.running if node not in holders(c))
         host = near(c, blocked)
@@ -113,7 +111,7 @@ async def test_the_node_that_should_start_it_is_named() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("position", [0, 1, 2])
 @simulated
-async def test_a_spawn_goes_on_when_a_blocked_keeper_is_lost(position: int) -> None:
+async def test_a_spawn_goes_on_when_a_blocked_replica_is_lost(position: int) -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=10.0)) as c:
         blocked = holders(c)[position]
         caller = next(node for node in c.running if node not in holders(c))

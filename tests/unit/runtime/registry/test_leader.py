@@ -31,7 +31,7 @@ FIVE = ("a", "b", "c", "d", "e")
 A = a_row("/a")
 
 
-def test_a_claim_is_answered_when_all_copies_are_there_and_the_actor_is() -> None:
+def test_a_claim_is_answered_after_replication_and_start() -> None:
     world = World(FIVE)
     reply = world.claim(A)
     assert isinstance(reply, Claimed)
@@ -52,7 +52,7 @@ def test_reconciling_leaves_a_running_actor_alone() -> None:
     assert len(world.begun) == 1
 
 
-def test_who_claims_a_name_that_lives_finds_it() -> None:
+def test_claiming_a_live_name_returns_its_actor() -> None:
     world = World(FIVE)
     first, second = world.ask(A.id, "claim", A), world.ask(A.id, "claim", a_row("/a", claim="other"))
     world.settle()
@@ -95,7 +95,7 @@ def test_while_copies_learn_of_an_end_the_name_is_not_free() -> None:
 
 
 @pytest.mark.parametrize("restart", [PERMANENT, TRANSIENT])
-def test_what_is_lost_with_its_host_is_started_elsewhere(restart: Restart) -> None:
+def test_an_actor_lost_with_its_host_restarts_elsewhere(restart: Restart) -> None:
     world = World(FIVE)
     world.claim(a_row("/a", restart))
     host = world.host_of(A.id)
@@ -114,7 +114,7 @@ def test_a_temporary_actor_is_lost_with_its_host() -> None:
     assert world.where(A.id) == Gone(None)
 
 
-def test_two_of_three_keepers_may_be_lost_at_once() -> None:
+def test_two_of_three_replicas_may_be_lost_at_once() -> None:
     world = World(FIVE)
     rows = [a_row(f"/{n}") for n in range(40)]
     for row in rows:
@@ -138,7 +138,7 @@ def test_a_joiner_takes_its_share_of_the_rows_and_others_forget_them() -> None:
     assert all(core.replicas.is_clear for core in world.members.values())
 
 
-def test_what_a_new_leader_asks_for_is_asked_for_again() -> None:
+def test_a_new_leader_repeats_its_requests() -> None:
     world = World(FIVE[:4])
     rows = [a_row(f"/{n}") for n in range(40)]
     for row in rows:
@@ -174,7 +174,7 @@ def test_a_node_that_leaves_gives_its_actors_and_its_rows_away() -> None:
     assert host not in world.holders_of(A.id)
 
 
-def test_who_leaves_does_not_wait_for_what_fits_nowhere() -> None:
+def test_a_leaving_node_does_not_wait_for_unplaceable_actors() -> None:
     world = World(FIVE)
     world.claim(A)
     host = str(world.host_of(A.id))
@@ -185,7 +185,7 @@ def test_who_leaves_does_not_wait_for_what_fits_nowhere() -> None:
     assert world.answers[token] == Gone(None)
 
 
-def test_what_fits_nowhere_waits_with_the_reason_and_starts_when_it_does() -> None:
+def test_an_unplaceable_actor_waits_with_a_reason_until_a_host_fits() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     reply = world.claim(A, is_held=True)
@@ -203,7 +203,7 @@ def test_what_fits_nowhere_waits_with_the_reason_and_starts_when_it_does() -> No
     assert leader.waiting() == []
 
 
-def test_what_waits_for_a_host_can_be_ended() -> None:
+def test_an_actor_that_waits_for_a_host_can_be_ended() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     world.claim(A)
@@ -211,13 +211,13 @@ def test_what_waits_for_a_host_can_be_ended() -> None:
     assert world.holders_of(A.id) == []
 
 
-def test_what_runs_is_not_ended_by_a_question() -> None:
+def test_locate_or_end_does_not_end_a_running_actor() -> None:
     world = World(FIVE)
     world.claim(A)
     assert isinstance(world.where(A.id, or_end=True), Located)
 
 
-def test_what_cannot_run_is_refused_to_whoever_wants_it() -> None:
+def test_a_spawn_that_cannot_run_is_refused() -> None:
     world = World(FIVE)
     world.unplaceable.add(A.id)
     assert world.claim(A) == Unplaced("nobody")
@@ -228,7 +228,7 @@ def test_what_cannot_run_is_refused_to_whoever_wants_it() -> None:
     assert world.holders_of(A.id) == []
 
 
-def test_what_its_new_host_refuses_is_placed_again() -> None:
+def test_an_actor_refused_by_its_new_host_is_placed_again() -> None:
     world = World(FIVE)
     world.claim(A)
     host = str(world.host_of(A.id))
@@ -326,7 +326,7 @@ def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
     assert world.where(local.id) == Gone(None)
 
 
-def test_who_does_not_lead_says_so_and_early_questions_wait() -> None:
+def test_a_non_leader_says_so_and_early_requests_wait() -> None:
     core = Leader("a")
     assert core.where(1, A.id, 0.0) == [Answer(1, Moved())]
     assert core.flush() == []
@@ -356,7 +356,7 @@ def test_a_run_that_is_over_answers_nobody_and_forgets() -> None:
     assert leader.replicas.partitions == {}
 
 
-def test_who_gives_up_is_not_answered() -> None:
+def test_an_abandoned_request_is_not_answered() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     world.claim(A)
@@ -367,7 +367,7 @@ def test_who_gives_up_is_not_answered() -> None:
     assert token not in world.answers
 
 
-def test_stale_words_about_orders_change_nothing() -> None:
+def test_stale_replies_to_orders_are_ignored() -> None:
     world = World(FIVE)
     world.claim(A)
     leader = world.members[world.leader(A.id)]
@@ -389,7 +389,7 @@ def test_rows_travel_as_plain_values() -> None:
         assert row_from_wire(row.to_wire()) == row
 
 
-def test_what_waits_or_is_given_away_is_looked_at_again_with_each_view() -> None:
+def test_waiting_and_moving_rows_are_reviewed_with_each_view() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     world.claim(A)
@@ -407,7 +407,7 @@ def test_what_waits_or_is_given_away_is_looked_at_again_with_each_view() -> None
     assert world.host_of(A.id) is not None
 
 
-def test_a_survivor_alone_takes_down_what_nobody_has_named() -> None:
+def test_a_lone_survivor_removes_unnamed_children() -> None:
     taken = 0
     for seed in range(60):
         world = World(("a", "b"), random.Random(seed))
@@ -448,7 +448,7 @@ def test_a_host_gets_one_batch_at_a_time() -> None:
     assert core.flush() == [], "what has ended is not started"
 
 
-def test_a_keeper_whose_copy_is_not_complete_takes_no_rows() -> None:
+def test_a_replica_whose_copy_is_not_complete_takes_no_rows() -> None:
     replicas = Replicas("b")
     replicas.install(view(1, "a", "b"), 0.0)
     row = next(row for row in (a_row(f"/{n}") for n in range(99)) if replicas.holders(row.partition)[0] == "a")
@@ -456,7 +456,7 @@ def test_a_keeper_whose_copy_is_not_complete_takes_no_rows() -> None:
     assert replicas.row(row.id) is None
 
 
-def test_who_has_just_answered_is_told_nothing_again() -> None:
+def test_a_recent_ack_postpones_the_resend() -> None:
     replicas = Replicas("a")
     replicas.install(view(1, "a", "b"), 0.0)
     assert [effect for effect in replicas.tick(REPEAT) if isinstance(effect, Send)], "nothing was heard of it"
@@ -465,7 +465,7 @@ def test_who_has_just_answered_is_told_nothing_again() -> None:
     assert replicas.tick(3 * REPEAT) != []
 
 
-def test_what_is_due_and_has_ended_meanwhile_is_not_placed() -> None:
+def test_an_actor_that_ended_while_due_is_not_placed() -> None:
     world = World(("a",))
     world.homeless.add(A.id)
     world.claim(A)
@@ -478,7 +478,7 @@ def test_keys_that_name_no_spawned_actor() -> None:
     assert [is_spawned(key) for key in ("k", ("a", "b"), (SPAWNED, 1), (SPAWNED, "/a"))] == [False, False, False, True]
 
 
-def test_what_has_ended_already_is_not_taken_down_again() -> None:
+def test_an_ended_actor_is_not_removed_twice() -> None:
     world = World(FIVE)
     for row in (a_row("/s"), a_row("/s/x", is_named=False)):
         world.claim(row)
@@ -496,7 +496,7 @@ def test_what_has_ended_already_is_not_taken_down_again() -> None:
 NOTES = Notes(("x",), (("t:A", ("k", 1), None), ("t:A", (SPAWNED, "/b"), "b")))
 
 
-def test_what_an_actor_notes_goes_with_its_row() -> None:
+def test_an_actors_notes_are_stored_in_its_row() -> None:
     world = World(FIVE)
     world.claim(A)
     host: Identity = (str(world.host_of(A.id)), 1)
@@ -517,7 +517,7 @@ def test_what_an_actor_notes_goes_with_its_row() -> None:
     assert world.leader(A.id) in world.holders_of(A.id)
 
 
-def test_what_is_noted_on_the_way_is_answered_on_the_way() -> None:
+def test_a_notes_request_is_answered_during_placement_and_removal() -> None:
     world = World(FIVE)
     world.claim(A)
     world.refused.add(A.id)
@@ -537,7 +537,7 @@ def test_what_is_noted_on_the_way_is_answered_on_the_way() -> None:
     assert world.answers[waiting] == Gone("stopped")
 
 
-def test_what_a_new_leader_finds_half_noted_is_noted_again() -> None:
+def test_a_new_leader_completes_partly_replicated_notes() -> None:
     world = World(FIVE)
     world.claim(A)
     host: Identity = (str(world.host_of(A.id)), 1)
@@ -586,7 +586,7 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
     assert world.host_of(A.id) is not None
 
 
-def test_it_is_said_for_whom_a_row_waits() -> None:
+def test_a_waiting_row_names_the_node_that_it_waits_for() -> None:
     world = World(FIVE)
     leader, *others = world.members["a"].replicas.holders(A.partition)
     core = Leader(leader)
@@ -611,7 +611,7 @@ def test_it_is_said_for_whom_a_row_waits() -> None:
     assert world.members[leader].awaited(A.id) == ((host,), "is to start it")
 
 
-def test_a_leader_that_fetches_a_row_waits_for_whom_it_asks() -> None:
+def test_a_fetching_leader_names_the_nodes_that_it_waits_for() -> None:
     world = World(FIVE[:4])
     rows = [a_row(f"/{n}") for n in range(40)]
     for row in rows:

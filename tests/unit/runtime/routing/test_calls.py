@@ -167,7 +167,7 @@ async def test_isolation_can_be_given_up() -> None:
         assert await keeper.kept() is mine
 
 
-async def test_what_cannot_travel_is_refused_before_anything_is_sent(place: Place) -> None:
+async def test_unserializable_arguments_are_refused_before_sending(place: Place) -> None:
     keeper = place.node.ref(Keeper, "k")
     value = {"file": (i for i in range(2))}
     for awaitable in (keeper.note(value), tell(keeper.note, value)):
@@ -322,7 +322,7 @@ async def test_a_ref_shows_what_it_names(here: Place) -> None:
     assert "Keeper['k']" in repr(here.node.ref(Keeper, "k"))
 
 
-async def test_what_is_no_message_is_refused_by_name(here: Place) -> None:
+async def test_a_non_message_attribute_is_refused_by_name(here: Place) -> None:
     ref: Any = here.node.ref(Keeper, "k")
     for name in ("_kept", "nothing", "context", "on_start", "on_stop"):
         with pytest.raises(NotAMessage, match=name):
@@ -435,7 +435,7 @@ async def test_broadcast_answers_in_order_with_exceptions_in_place(place: Place)
     assert await broadcast((ref for ref in refs[:1]), Keeper.kept) == [3]
 
 
-async def test_no_name_of_a_verbs_own_is_taken(place: Place) -> None:
+async def test_keyword_arguments_do_not_clash_with_a_verbs_parameters(place: Place) -> None:
     other = await place.node.spawn(props(Other, cls=3))
     await tell(other.named, method=1, refs=2)
     assert await submit(other.named, method=1, refs=2) == (3, 1, 2)
@@ -459,7 +459,7 @@ async def test_tell_returns_on_acceptance(place: Place) -> None:
     assert gates.seen == [1]
 
 
-async def test_the_verbs_say_what_they_take(here: Place) -> None:
+async def test_the_verbs_validate_their_arguments(here: Place) -> None:
     keeper = here.node.ref(Keeper, "k")
     with pytest.raises(TypeError, match=r"uncalled: tell\(ref\.add, 1\)"):
         await tell(keeper.add(1))  # type: ignore[arg-type]
@@ -486,7 +486,7 @@ async def test_using_checks_the_limit(here: Place, seconds: Any) -> None:
         using(here.node.ref(Keeper, "k"), timeout=seconds)
 
 
-async def test_using_adds_up(here: Place) -> None:
+async def test_nested_using_merges_options(here: Place) -> None:
     from ringcast.actors.ref import CallOptions
 
     ref: Any = using(using(here.node.ref(Keeper, "k"), timeout=3, idempotency_key="x"), detached=True)

@@ -102,7 +102,7 @@ async def answers(slow: Slow) -> bool:
 
 
 @in_virtual_time()
-async def test_a_call_that_runs_too_long(place: Place) -> None:
+async def test_a_long_running_call_times_out(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     assert await answers(slow)
     error = await raised(using(slow, timeout=0.1).wait("gate"))
@@ -119,7 +119,7 @@ async def test_a_call_that_runs_too_long(place: Place) -> None:
     assert gates.seen == ["gate"]
 
 
-async def test_a_limit_may_be_infinite_and_has_to_be_one(place: Place) -> None:
+async def test_a_timeout_must_be_positive_and_may_be_infinite(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     patient = using(slow, timeout=math.inf)
     await patient.note("asked")
@@ -218,7 +218,7 @@ async def test_a_handlers_limit_replaces_a_shorter_default(place: Place) -> None
 
 
 @in_virtual_time(ask_timeout=0.05)
-async def test_a_told_message_has_no_limit_of_its_own(place: Place) -> None:
+async def test_a_tell_has_no_limit_of_its_own(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     await tell(slow.wait, "gate")
     await gates.entered("gate")
@@ -229,7 +229,7 @@ async def test_a_told_message_has_no_limit_of_its_own(place: Place) -> None:
 
 
 @in_virtual_time()
-async def test_a_told_message_expires_under_using(place: Place) -> None:
+async def test_a_tell_expires_under_using(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     await tell(slow.wait, "gate")
     await gates.entered("gate")
@@ -262,7 +262,7 @@ async def test_nested_calls_inherit_what_is_left(place: Place) -> None:
 
 
 @in_virtual_time()
-async def test_a_detached_call_does_not(place: Place) -> None:
+async def test_a_detached_call_inherits_no_deadline(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     assert isinstance(await raised(using(one, timeout=0.1).relay_detached(other, "gate")), CallTimeout)
     waiting = submit(one.note, "behind")
@@ -288,7 +288,7 @@ async def test_tell_and_submit_start_with_fresh_limits(place: Place, how: str) -
 
 
 @in_virtual_time()
-async def test_a_turn_whose_time_is_over_asks_nobody(place: Place) -> None:
+async def test_an_expired_turn_cannot_ask(place: Place) -> None:
     one, other = place.node.ref(Slow, "one"), place.node.ref(Slow, "other")
     assert await answers(one)  # a connection that is still to be made would lengthen the limit there
     assert isinstance(await raised(using(one, timeout=0.05).late(other)), CallTimeout)
@@ -332,7 +332,7 @@ async def test_cancelling_removes_a_call_that_waits_for_readers(place: Place) ->
     assert "queued" not in gates.seen
 
 
-async def test_a_running_handler_goes_on(place: Place) -> None:
+async def test_a_running_handler_continues(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
     task = submit(slow.wait, "gate")
     await gates.entered("gate")
@@ -370,7 +370,7 @@ async def test_asyncio_timeout_cancels(place: Place) -> None:
 
 
 @pytest.mark.parametrize("method", ["stubborn", "sore"])
-async def test_a_handler_that_makes_nothing_of_its_cancellation_does_no_harm(place: Place, method: str) -> None:
+async def test_a_handler_that_ignores_cancellation_does_no_harm(place: Place, method: str) -> None:
     slow = place.node.ref(Slow, "s")
     for _ in range(3):
         task = submit(getattr(slow, method), "gate")

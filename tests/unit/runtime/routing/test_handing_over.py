@@ -91,7 +91,7 @@ async def fails_alone(things: list[Callable[[], object]], joins: NodeConfig | No
         assert await asyncio.gather(*(cart.add("later") for cart in moved)) == ["added"] * len(moved)
 
 
-async def test_what_the_new_owner_does_not_take_fails_alone() -> None:
+async def test_a_message_refused_by_the_new_owner_fails_alone() -> None:
     things: list[Callable[[], object]] = [
         lambda: Price(5),
         of_no_module,
@@ -101,9 +101,9 @@ async def test_what_the_new_owner_does_not_take_fails_alone() -> None:
     await fails_alone(things, NodeConfig(pickle=False, max_message_bytes=100_000))
 
 
-async def test_what_cannot_be_packed_again_fails_alone() -> None:
+async def test_a_message_that_cannot_be_repacked_fails_alone() -> None:
     await fails_alone([lambda: Fickle(1)], None)
 
 
-async def test_what_cannot_be_put_together_there_fails_alone() -> None:
+async def test_a_message_that_the_new_owner_cannot_decode_fails_alone() -> None:
     await fails_alone([lambda: Brittle(2)], None, only_own=True)

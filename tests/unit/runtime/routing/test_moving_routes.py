@@ -70,7 +70,7 @@ def known(node: Node) -> tuple[Kind, Message]:
     return kind, kind.actor.messages["note"]
 
 
-async def test_a_message_to_the_wrong_node_is_sent_on() -> None:
+async def test_a_message_to_the_wrong_node_is_forwarded() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
         kind, message = known(one)
@@ -83,7 +83,7 @@ async def test_a_message_to_the_wrong_node_is_sent_on() -> None:
         assert notes == ["astray"]
 
 
-async def test_a_message_that_is_sent_on_for_ever_is_refused() -> None:
+async def test_a_forwarding_loop_is_ended() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
         kind, message = known(one)
@@ -107,7 +107,7 @@ async def test_a_message_waits_for_the_view_that_its_sender_has_seen() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 200_000])
-async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) -> None:
+async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -> None:
     """A forwarded call may complete before the owner is connected to its caller."""
     async with two_hosts() as (one, two):
         key, _ = await owned_by(one, one)
@@ -127,7 +127,7 @@ async def test_an_answer_waits_for_the_first_connection_to_who_asked(size: int) 
             assert await asked == "x" * size
 
 
-async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> None:
+async def test_a_leaving_node_reports_a_failed_forward_to_the_caller() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
         kind, message = known(two)
@@ -149,9 +149,7 @@ async def test_what_a_leaving_node_could_not_send_on_is_told_to_who_asked() -> N
 
 
 @pytest.mark.parametrize("method", ["hold", "holding"])
-async def test_a_call_that_was_sent_on_to_a_node_that_is_gone_has_an_end(
-    method: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_call_forwarded_to_a_lost_node_ends(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The forwarding node had a stale view. A call that is safe to repeat is resent, and any other fails."""
     monkeypatch.setattr(routes, "REROUTE_TIMEOUT", 0.01)
     async with two_hosts() as (one, two):
@@ -174,7 +172,7 @@ async def test_a_call_that_was_sent_on_to_a_node_that_is_gone_has_an_end(
             assert await asked == "adrift"
 
 
-async def test_so_has_one_that_others_sent_to_a_member_to_which_there_was_no_connection() -> None:
+async def test_a_call_forwarded_to_a_lost_unconnected_member_is_resent() -> None:
     async with two_hosts() as (one, two):
         _, ref = await owned_by(two, one)
         asked = submit(ref.holding, "gone")

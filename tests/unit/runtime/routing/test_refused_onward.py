@@ -5,5 +5,5 @@ from __future__ import annotations
 from tests.unit.runtime.routing.test_handing_over import Brittle, fails_alone
 
 
-async def test_who_had_asked_from_a_third_node_is_told() -> None:
+async def test_a_caller_on_a_third_node_gets_the_failure() -> None:
     await fails_alone([lambda: Brittle(2)], None)

@@ -267,7 +267,7 @@ async def test_a_silent_generator_ends_at_the_limit_of_an_item(place: Place) -> 
 
 
 @in_virtual_time()
-async def test_the_limit_is_one_of_each_item_and_not_of_the_whole(place: Place) -> None:
+async def test_the_timeout_applies_to_each_item(place: Place) -> None:
     items = using(place.node.ref(Source, "s"), timeout=0.2).count_to(8)
     got: list[int] = []
     async for item in items:
@@ -289,7 +289,7 @@ async def test_a_silent_reader_is_ended(place: Place) -> None:
 # ---- cycles ----------------------------------------------------------------------------------------
 
 
-async def test_asking_an_actor_whose_turn_ones_own_stream_holds_is_a_cycle(place: Place) -> None:
+async def test_asking_an_actor_held_by_the_callers_own_stream_is_a_cycle(place: Place) -> None:
     source = place.node.ref(Source, "s")
     items = source.holding(1000)
     await anext(items)

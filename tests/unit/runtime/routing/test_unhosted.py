@@ -45,7 +45,7 @@ async def test_error_names_actor_and_method() -> None:
     assert (error.actor, error.method, error.certainty) == ("tests.Nowhere[1]", "ping", NOT_SENT)
 
 
-async def test_who_imports_a_class_may_call_it_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_class_can_be_called_right_after_its_import(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = new_cluster()
     async with (
         Node(cluster=cluster, discovery=[]) as first,
@@ -63,7 +63,7 @@ async def test_who_imports_a_class_may_call_it_at_once(monkeypatch: pytest.Monke
         assert await (await node.spawn(props(late))).ping() == "late"
 
 
-async def test_who_hosts_nothing_does_not_wait_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_hosts_nothing_fails_at_once_for_an_unhosted_class(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Node(cluster=new_cluster(), discovery=[], hosts=[]) as node:
         late = import_late(monkeypatch, "late_nowhere")
         for call in (node.ref(late, 1).ping(), node.spawn(props(late)), node.locate(node.ref(late, 1))):

@@ -135,7 +135,7 @@ async def test_a_limited_node_gains_nothing_by_announcing_the_feature(nodes: tup
         assert one._shared.service(Topics).publishers["t"].outlets == {}
 
 
-def test_what_waits_for_a_client_is_bounded_in_number_and_bytes() -> None:
+def test_a_clients_backlog_is_bounded_in_count_and_bytes() -> None:
     inbox = topic_endpoint.EndpointInbox(LiveTopic[bytes](Shared(), "t", bytes), buffer=3, bytes_max=10)
     inbox.put([b"a", b"b", b"c", b"d"])
     inbox.put([b"123456789"])

@@ -130,7 +130,7 @@ async def test_timeouts_reentry_and_places() -> None:
 
 
 @simulated
-async def test_what_waiting_cannot_cure_is_raised() -> None:
+async def test_permanent_errors_are_raised_instead_of_retried() -> None:
     def no_store() -> Any:
         raise ConfigError("there is none")
 
@@ -187,7 +187,7 @@ async def test_three_nodes_use_a_whole_limit_with_few_messages() -> None:
 
 
 @simulated
-async def test_what_a_lost_owner_has_used_still_counts() -> None:
+async def test_permits_granted_by_a_lost_owner_still_count() -> None:
     async def use(node: Node, most: int) -> int:
         for count in range(most):
             try:

@@ -39,7 +39,7 @@ async def read(on: ClusterNode, inbox: Inbox[int], count: int) -> list[int]:
 
 
 @simulated
-async def test_all_get_everything_in_order_beside_one_that_stands_still() -> None:
+async def test_a_stalled_subscriber_does_not_disturb_the_others() -> None:
     async with cluster(3) as c:
         still, counts = await subscribe(c.node(2), buffer=10), list[int]()
         still.on_missed = counts.append

@@ -10,7 +10,7 @@ from ringcast.runtime.simulation.checks.checkers import Registers, Told
 from ringcast.runtime.simulation.checks.history import Operation
 
 
-def test_a_told_message_is_handled_once() -> None:
+def test_a_tell_is_handled_once() -> None:
     told = Told()
     told.was_handled(1)
     told.was_handled(2)
@@ -20,7 +20,7 @@ def test_a_told_message_is_handled_once() -> None:
         told.check(0.0)
 
 
-def test_what_was_accepted_is_handled_or_a_dead_letter() -> None:
+def test_an_accepted_tell_is_handled_or_a_dead_letter() -> None:
     told = Told()
     told.accepted |= {1, 2, 3}
     told.was_handled(1)

@@ -10,7 +10,7 @@ from .worlds import Noting, Port, Run, both, connected, new_socket
 
 
 @both
-def test_bytes_arrive_in_order_and_an_end_is_an_end(run: Run[None]) -> None:
+def test_bytes_arrive_in_order_and_then_eof(run: Run[None]) -> None:
     async def main() -> None:
         port, server, client = Port(), Noting(), Noting()
         there, here = await connected(port, server, client)
@@ -107,7 +107,7 @@ def test_close_sends_what_is_unsent_and_abort_drops_it(run: Run[None]) -> None:
 
 
 @both
-def test_who_closes_with_something_unread_resets(run: Run[None]) -> None:
+def test_closing_with_unread_data_resets(run: Run[None]) -> None:
     async def main() -> None:
         port, server, client = Port(), Noting(), Noting()
         there, here = await connected(port, server, client)
@@ -122,7 +122,7 @@ def test_who_closes_with_something_unread_resets(run: Run[None]) -> None:
 
 
 @both
-def test_writing_to_who_is_gone_is_an_error_soon(run: Run[None]) -> None:
+def test_writing_to_a_closed_peer_soon_fails(run: Run[None]) -> None:
     async def main() -> None:
         port, server, client = Port(), Noting(), Noting(keeps_open=True)
         there, here = await connected(port, server, client)
@@ -138,7 +138,7 @@ def test_writing_to_who_is_gone_is_an_error_soon(run: Run[None]) -> None:
 
 
 @both
-def test_nobody_listens(run: Run[None]) -> None:
+def test_connecting_to_a_closed_port_fails(run: Run[None]) -> None:
     async def main() -> None:
         port = Port()
         address = port.address

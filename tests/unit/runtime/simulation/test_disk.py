@@ -49,7 +49,7 @@ def test_files_are_written_read_renamed_and_removed(disk: Disk) -> None:
     assert disk.names() == []
 
 
-def test_what_is_not_there_is_not_found(disk: Disk) -> None:
+def test_a_missing_file_is_not_found(disk: Disk) -> None:
     with pytest.raises(FileNotFoundError):
         disk.read("nothing")
     with pytest.raises(FileNotFoundError):
@@ -94,7 +94,7 @@ def test_a_lock_ends_with_its_process() -> None:
     disk.lock()
 
 
-def test_a_crash_leaves_what_was_synced_and_of_the_rest_anything() -> None:
+def test_a_crash_keeps_synced_data_and_any_part_of_the_rest() -> None:
     left: set[bytes | None] = set()
     for seed in range(100):
         disk = VirtualDisk(random.Random(seed))

@@ -109,7 +109,7 @@ def test_a_machine_without_power_says_nothing_until_it_is_back() -> None:
     Simulation(1).run(story)
 
 
-def test_what_is_not_acknowledged_in_time_ends_a_connection_that_asked_for_it() -> None:
+def test_unacknowledged_data_trips_the_user_timeout() -> None:
     async def story(sim: Simulation) -> None:
         two = Two(sim)
         await two.listen()
@@ -219,7 +219,7 @@ def test_datagrams_are_lost_doubled_and_overtake_one_another() -> None:
     assert received != sorted(received)
 
 
-def test_a_paused_process_finds_everything_when_it_goes_on() -> None:
+def test_a_paused_process_finds_everything_when_it_continues() -> None:
     async def story(sim: Simulation) -> None:
         two = Two(sim)
         await two.listen()
@@ -296,7 +296,7 @@ def test_errors_that_nobody_caught_fail_the_simulation() -> None:
         Simulation(1).run(story)
 
 
-def test_what_is_asked_of_a_process_that_is_gone_has_no_answer() -> None:
+def test_a_call_into_a_dead_process_gets_no_result() -> None:
     async def story(sim: Simulation) -> None:
         process = sim.machine("here").boot()
         waiting = process.spawn(asyncio.sleep(100))

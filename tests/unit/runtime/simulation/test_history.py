@@ -23,7 +23,7 @@ def swap(begun: float, ended: float, old: int | None, new: int, is_done: bool) -
     return Operation(begun, ended, "swap", (old, new), is_done)
 
 
-def test_one_after_the_other() -> None:
+def test_sequential_histories_reject_stale_reads_and_lost_writes() -> None:
     assert is_linearizable([])
     assert is_linearizable([read(0, 1, None), write(2, 3, 1), read(4, 5, 1), swap(6, 7, 1, 2, True), read(8, 9, 2)])
     assert not is_linearizable([write(0, 1, 1), read(2, 3, None)]), "a stale read"
@@ -37,7 +37,7 @@ def test_calls_that_overlap_may_take_effect_in_either_order() -> None:
     assert not is_linearizable([swap(0, 9, None, 1, True), swap(0, 9, None, 2, True)]), "both have won"
 
 
-def test_what_has_no_outcome_may_have_taken_effect_or_not() -> None:
+def test_a_call_without_an_outcome_may_or_may_not_take_effect() -> None:
     unknown = Operation(1, math.inf, "write", (7,))
     assert is_linearizable([unknown, read(2, 3, 7)])
     assert is_linearizable([unknown, read(2, 3, None), read(4, 5, 7)])
@@ -46,7 +46,7 @@ def test_what_has_no_outcome_may_have_taken_effect_or_not() -> None:
     assert not is_linearizable([unknown, read(0, 0.5, 7)]), "before it began"
 
 
-def test_histories_of_a_real_register_are_explained_and_those_with_another_answer_are_not() -> None:
+def test_real_histories_are_linearizable_and_altered_ones_are_not() -> None:
     rng = random.Random(1)
     broken = 0
     for _ in range(100):
@@ -65,12 +65,12 @@ def test_histories_of_a_real_register_are_explained_and_those_with_another_answe
     assert broken == 100
 
 
-def test_what_overlaps_too_much_is_not_looked_through(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_search_is_bounded_for_highly_concurrent_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SEARCHED_MAX", 1000)
     with pytest.raises(TooLarge, match="21 calls overlap"):
         is_linearizable([*(write(0, 100, number) for number in range(20)), read(101, 102, 99)])
 
 
-def test_a_register_does_nothing_else() -> None:
+def test_the_register_model_rejects_unknown_operations() -> None:
     with pytest.raises(ValueError, match="no add"):
         register(None, "add", ())

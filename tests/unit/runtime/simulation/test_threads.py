@@ -13,7 +13,7 @@ from .worlds import Run, both
 
 
 @both
-def test_a_loop_thread_runs_to_its_end_and_tells(run: Run[None]) -> None:
+def test_a_loop_thread_reports_its_end(run: Run[None]) -> None:
     async def main() -> None:
         here, ended, told = asyncio.get_running_loop(), asyncio.Event(), list[object]()
 
@@ -43,7 +43,7 @@ def test_a_loop_thread_runs_to_its_end_and_tells(run: Run[None]) -> None:
 
 
 @both
-def test_a_tick_thread_ticks_until_it_is_told_or_has_enough(run: Run[None]) -> None:
+def test_a_tick_thread_runs_until_stopped_or_done(run: Run[None]) -> None:
     async def main() -> None:
         counts = {"stopped": 0, "enough": 0}
 
@@ -70,7 +70,7 @@ def test_a_tick_thread_ticks_until_it_is_told_or_has_enough(run: Run[None]) -> N
     run(main)
 
 
-def test_the_real_ones_are_there_outside_of_a_simulation() -> None:
+def test_real_threads_are_used_outside_a_simulation() -> None:
     assert threads.LoopThread is LoopThread
     assert threads.TickThread is TickThread
     with pytest.raises(RuntimeError, match="no running event loop"):

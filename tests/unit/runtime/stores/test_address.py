@@ -33,11 +33,11 @@ from tests.servers import Server
         ("rediss://:pw@cache:7000?ssl_cert_reqs=none", "rediss://cache:7000"),
     ],
 )
-def test_addresses(address: str, name: str) -> None:
+def test_store_addresses_are_parsed(address: str, name: str) -> None:
     assert store_at(address).name == name
 
 
-def test_a_path_may_begin_at_home() -> None:
+def test_a_tilde_in_a_path_is_expanded() -> None:
     assert store_at("sqlite:///~/x.db").name == f"sqlite:///{Path.home()}/x.db"
 
 
@@ -45,7 +45,7 @@ def test_a_path_may_begin_at_home() -> None:
     "address",
     ["", "memory", "sqlite:", "sqlite:///", "sqlite://x", "mysql://x/y", "redis:", "redis:///0", "redis://a,b/0"],
 )
-def test_what_is_no_address(address: str) -> None:
+def test_invalid_addresses_are_refused(address: str) -> None:
     with pytest.raises(ConfigError, match=r"it takes memory:, sqlite:///path"):
         store_at(address)
 

@@ -14,7 +14,7 @@ def hasty() -> CommitPace:
     return pace
 
 
-def test_a_file_has_to_show_that_it_is_quick() -> None:
+def test_inline_commits_need_measured_fast_commits_first() -> None:
     pace = CommitPace()
     assert not pace.may_run_inline(1, 0.0, 0.0)
     pace.took(QUICK / 4, 1, 0.0)
@@ -53,14 +53,14 @@ def test_a_shorter_stall_does_not_cut_a_longer_one_short() -> None:
     assert pace.may_run_inline(1, 10.0 + STALL_PENALTY, 0.0)
 
 
-def test_a_loop_with_other_work_is_not_kept() -> None:
+def test_a_busy_loop_does_not_commit_inline() -> None:
     pace = hasty()
     assert pace.may_run_inline(1, 0.0, IDLE_CPU * 0.9)
     assert not pace.may_run_inline(1, 0.0, IDLE_CPU * 2)
     assert pace.may_run_inline(4, 0.0, IDLE_CPU * 5), "four saves have three times as long"
 
 
-def test_of_a_busy_loop_commits_take_a_small_part() -> None:
+def test_commits_take_a_small_share_of_a_busy_loop() -> None:
     """The worker thread would rarely get the GIL from a loop that never waits."""
     pace = hasty()
     for _ in range(100):
@@ -72,13 +72,13 @@ def test_of_a_busy_loop_commits_take_a_small_part() -> None:
     assert not pace.may_run_inline(FEW + 1, 0.0, IDLE_CPU * 2 / BUSY_SHARE * 1.1)
 
 
-def test_the_processor_time_of_a_commit_is_not_others_work() -> None:
+def test_a_commits_cpu_time_does_not_count_as_other_work() -> None:
     pace = hasty()
     pace.reset_load(IDLE_CPU * 5)
     assert pace.may_run_inline(1, 0.0, IDLE_CPU * 5.5)
 
 
-def test_what_a_large_group_takes_says_nothing_of_a_few() -> None:
+def test_a_slow_large_group_does_not_disable_small_inline_commits() -> None:
     pace = hasty()
     for _ in range(100):
         pace.took(QUICK * 3, FEW + 1, 0.0)

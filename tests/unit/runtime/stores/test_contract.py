@@ -45,7 +45,7 @@ async def test_a_row_that_was_never_written_is_empty(store: Store) -> None:
     assert await claimed(store) == Claimed(1, 0, None)
 
 
-async def test_what_was_written_is_found_by_the_next_claim(store: Store) -> None:
+async def test_the_next_claim_returns_the_written_state(store: Store) -> None:
     first = await claimed(store)
     payload = bytes(range(256)) * 40
     assert (await store.write(Write("a", first.ver, os.urandom(16), 7, payload))).outcome is Outcome.COMMITTED
@@ -84,7 +84,7 @@ async def test_another_lineage_may_claim_whatever_its_view(store: Store) -> None
     assert (await store.write(write(there.ver))).outcome is Outcome.FENCED
 
 
-async def test_the_same_write_said_again_is_committed_once(store: Store) -> None:
+async def test_a_repeated_write_is_committed_once(store: Store) -> None:
     first = await claimed(store)
     one = write(first.ver)
     assert (await store.write(one)).outcome is Outcome.COMMITTED
@@ -158,7 +158,7 @@ async def test_replies_expire(store: Store) -> None:
 
 
 @pytest.mark.parametrize("keep", [1, 2, 4])
-async def test_only_so_many_replies_are_kept(store: Store, keep: int) -> None:
+async def test_stored_replies_are_bounded(store: Store, keep: int) -> None:
     now = time.time()
     ver = (await claimed(store)).ver
     for number in range(5):
@@ -170,7 +170,7 @@ async def test_only_so_many_replies_are_kept(store: Store, keep: int) -> None:
     assert await store.reply("b", "k", now) == b"x"
 
 
-async def test_what_is_due_is_found_in_order_and_in_pages(store: Store) -> None:
+async def test_due_rows_are_listed_in_order_and_in_pages(store: Store) -> None:
     dues = {"d": 4.5, "a": 1.0, "c": 2.0, "b": 2.0, "later": 1e9, "never": None}
     for id, due in dues.items():
         await store.write(write((await claimed(store, id)).ver, id=id, due=due))
@@ -225,7 +225,7 @@ async def test_commit_says_so_when_the_write_is_fenced(store: Store) -> None:
     assert caught.value.certainty is NOT_SENT
 
 
-async def test_a_write_that_is_begun_is_told_what_became_of_it(store: Store) -> None:
+async def test_begin_reports_the_outcome_to_its_callback(store: Store) -> None:
     begin: Callable[[Write, Told[Written]], None] | None = getattr(store, "begin", None)
     if begin is None:
         pytest.skip(f"{store.name} is written to by tasks only")
@@ -259,12 +259,12 @@ async def test_a_store_is_new_only_when_it_was_created(store: Any) -> None:
     assert store.is_new is False
 
 
-async def test_closing_twice_is_closing(store: Store) -> None:
+async def test_close_is_idempotent(store: Store) -> None:
     await store.close()
     await store.close()
 
 
-async def test_writes_at_once_commit_each_by_its_own_version(store: Store) -> None:
+async def test_concurrent_writes_each_check_their_own_version(store: Store) -> None:
     vers = {f"r{number}": (await claimed(store, f"r{number}")).ver for number in range(40)}
     expires = time.time() + 60
     writes = [
@@ -282,7 +282,7 @@ async def test_writes_at_once_commit_each_by_its_own_version(store: Store) -> No
         assert (after.ver, after.payload) == expected
 
 
-async def test_of_writes_at_once_one_that_is_refused_harms_no_other(store: Store) -> None:
+async def test_a_refused_write_harms_no_concurrent_write(store: Store) -> None:
     vers = {f"r{number}": (await claimed(store, f"r{number}")).ver for number in range(20)}
     good = [store.write(write(ver, b"x", id)) for id, ver in vers.items()]
     bad = store.write(write(1, b"x", "nul\0"))  # which some stores take

@@ -40,7 +40,7 @@ async def asked(grouped: Batcher[int, int], numbers: list[int]) -> list[asyncio.
     return tasks
 
 
-async def test_what_comes_meanwhile_goes_together() -> None:
+async def test_requests_during_a_commit_form_the_next_group() -> None:
     work = Work()
     tasks = await asked(Batcher(work, at_once=2, most=3), [1, 2, 3, 4, 5, 6])
     assert work.groups == [[1], [2]], "what comes alone is done alone"
@@ -49,7 +49,7 @@ async def test_what_comes_meanwhile_goes_together() -> None:
     assert work.groups == [[1], [2], [3, 4, 5], [6]]
 
 
-async def test_a_group_has_no_more_bytes_than_it_may() -> None:
+async def test_a_groups_size_in_bytes_is_bounded() -> None:
     work = Work()
     tasks = await asked(Batcher(work, at_once=1, most=9, size=lambda number: number, most_bytes=10), [1, 50, 6, 4, 1])
     work.let.set()
@@ -57,7 +57,7 @@ async def test_a_group_has_no_more_bytes_than_it_may() -> None:
     assert work.groups == [[1], [50], [6, 4], [1]]
 
 
-async def test_an_error_is_of_one_or_of_its_group() -> None:
+async def test_an_error_fails_one_request_or_its_whole_group() -> None:
     work = Work()
     tasks = await asked(Batcher(work, at_once=1, most=2), [99, -1, 1, 2])
     work.let.set()
@@ -83,7 +83,7 @@ async def test_a_caller_that_is_cancelled_harms_no_other() -> None:
     await grouped.end()
 
 
-async def test_what_is_asked_for_while_all_tasks_end_is_done() -> None:
+async def test_a_request_made_as_the_last_task_ends_is_served() -> None:
     """Two groups finish in one tick, and the first caller submits again before anything else runs."""
 
     work = Work()
@@ -102,7 +102,7 @@ async def test_what_is_asked_for_while_all_tasks_end_is_done() -> None:
     await grouped.end()
 
 
-async def test_one_that_cannot_be_told_keeps_no_other_waiting() -> None:
+async def test_a_failing_callback_blocks_no_other_caller() -> None:
     answers: list[int | None] = []
 
     def deaf(result: int | None, error: Exception | None, /) -> None:

@@ -52,7 +52,7 @@ async def test_a_write_whose_connection_ends_is_unknown(place: FileGuard, cut: C
 
 
 @pytest.mark.parametrize("cut", [Cut.REQUEST, Cut.ANSWER])
-async def test_commit_finds_out_what_became_of_it(place: FileGuard, cut: Cut) -> None:
+async def test_commit_resolves_an_unknown_outcome(place: FileGuard, cut: Cut) -> None:
     store, proxy, _ = place
     ver = await claim(store)
     for number in range(10):
@@ -65,7 +65,7 @@ async def test_commit_finds_out_what_became_of_it(place: FileGuard, cut: Cut) ->
 
 
 @pytest.mark.parametrize("cut", [Cut.REQUEST, Cut.ANSWER])
-async def test_commits_at_once_find_out_what_became_of_them(place: FileGuard, cut: Cut) -> None:
+async def test_concurrent_commits_resolve_unknown_outcomes(place: FileGuard, cut: Cut) -> None:
     store, proxy, _ = place
     vers: dict[str, int] = {}
     for number in range(30):
@@ -134,7 +134,7 @@ async def test_a_server_that_is_away_refuses_and_is_found_again(place: FileGuard
 
 
 @pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-async def test_a_write_that_meets_the_word_of_a_shutdown_is_unknown(place: FileGuard) -> None:
+async def test_a_write_during_a_server_shutdown_has_an_unknown_outcome(place: FileGuard) -> None:
     store, proxy, _ = place
     ver = await claim(store)
     await commit(store, write(ver, b"x"), 5.0)

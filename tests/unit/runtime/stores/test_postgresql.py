@@ -169,7 +169,7 @@ async def test_a_session_that_became_read_only_is_left_for_one_that_writes(store
     assert await claim(store) == ver + 6
 
 
-async def test_a_server_that_takes_no_writes_is_refused_in_words_and_found_again(store: Store, admin: Any) -> None:
+async def test_a_server_that_takes_no_writes_is_refused_with_a_reason_and_found_again(store: Store, admin: Any) -> None:
     ver = await claim(store)
     await admin.execute(f"{ROLE} SET default_transaction_read_only = on")
     await admin.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'ringcast'")
@@ -204,7 +204,7 @@ async def test_actors_that_share_no_row_do_not_get_in_each_others_way(
         await store.close()
 
 
-async def test_those_who_wait_for_a_row_outlast_the_limits_of_their_role(postgresql: Server, admin: Any) -> None:
+async def test_row_lock_waits_outlast_the_roles_timeouts(postgresql: Server, admin: Any) -> None:
     await empty(postgresql.address)
     for limit in ("lock_timeout", "statement_timeout"):
         await admin.execute(f"{ROLE} SET {limit} = '20ms'")
@@ -221,7 +221,7 @@ async def test_those_who_wait_for_a_row_outlast_the_limits_of_their_role(postgre
     await store.close()
 
 
-async def test_a_deadlock_is_nobodys_error(store: Store, admin: Any) -> None:
+async def test_a_deadlock_fails_no_call(store: Store, admin: Any) -> None:
     vers = {id: await claim(store, id) for id in "ab"}
     await admin.execute("SET deadlock_timeout = '10s'")  # so that it is the store's statement that is ended
     async with admin.transaction():
@@ -233,7 +233,7 @@ async def test_a_deadlock_is_nobodys_error(store: Store, admin: Any) -> None:
     assert sorted(one.value for one in outcomes) == ["committed", "committed", "fenced", "fenced"]
 
 
-async def test_connections_that_the_server_ends_are_nobodys_error(store: Store, admin: Any) -> None:
+async def test_connections_closed_by_the_server_fail_no_call(store: Store, admin: Any) -> None:
     ver = await claim(store)
     end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'ringcast'"
     for number in range(10):
@@ -263,7 +263,7 @@ async def test_a_role_with_few_connections_saves_with_those(postgresql: Server, 
     await admin.execute("DROP ROLE few")
 
 
-async def test_what_cannot_be_sent_is_refused_alone(store: Store) -> None:
+async def test_an_unsendable_write_fails_alone(store: Store) -> None:
     vers = {f"r{number}": await claim(store, f"r{number}") for number in range(9)}
     saving = [store.write(write(ver, id=id)) for id, ver in vers.items()]
     found = await asyncio.gather(*saving, store.write(write(1, id="half \ud800")), return_exceptions=True)

@@ -81,7 +81,7 @@ def guarded(postgresql: Server) -> Iterator[tuple[str, Path]]:
         f"postgresql://guarded:{ENCODED}@PLACE?sslmode=require&channel_binding=require&sslrootcert=ROOT",
     ],
 )
-async def test_who_has_the_password_comes_in(guarded: tuple[str, Path], address: str) -> None:
+async def test_the_right_password_logs_in(guarded: tuple[str, Path], address: str) -> None:
     place, root = guarded
     store = store_at(address.replace("PLACE", place).replace("ROOT", str(root)))
     await store.open()
@@ -114,7 +114,9 @@ async def test_the_environment_and_a_file_may_have_the_password(
         (f"postgresql://guarded:{ENCODED}@PLACE?sslmode=require&channel_binding=require", "certificate verify failed"),
     ],
 )
-async def test_who_has_not_is_told_so_without_it(guarded: tuple[str, Path], address: str, why: str) -> None:
+async def test_a_failed_login_is_reported_without_the_password(
+    guarded: tuple[str, Path], address: str, why: str
+) -> None:
     store = store_at(address.replace("PLACE", guarded[0]))
     with pytest.raises((StoreError, ConfigError), match=why) as caught:
         await store.open()

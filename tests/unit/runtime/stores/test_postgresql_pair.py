@@ -71,7 +71,7 @@ async def test_a_fail_over_under_load_loses_nothing_and_does_nothing_twice(pair:
                 if not counter.ver:
                     await counter.claim()
                 await counter.save()
-            except StoreError:  # nobody is there yet, or it is not known: the actor begins again
+            except StoreError:  # no primary yet, or an unknown outcome: start over, as an actor would
                 counter.ver = 0
                 await asyncio.sleep(0.02)
                 continue

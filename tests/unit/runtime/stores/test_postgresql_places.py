@@ -102,7 +102,7 @@ async def test_libpqs_environment_says_what_an_address_leaves_open(
         ("sslmod=require", "sslmod"),  # which only the server can tell from a setting
     ],
 )
-async def test_a_parameter_that_cannot_be_done_is_named(postgresql: Server, query: str, name: str) -> None:
+async def test_an_unsupported_parameter_is_named(postgresql: Server, query: str, name: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(name)) as caught:
         await opened(postgresql.address.replace("ringcast@", "ringcast:hidden@") + f"?{query}")
     assert "hidden" not in repr(caught.value)
@@ -190,7 +190,7 @@ async def test_tables_are_made_and_found_in_the_roles_own_schema(postgresql: Ser
         ("ALTER TABLE ringcast_reply SET UNLOGGED", "ALTER TABLE ringcast_reply SET LOGGED", "UNLOGGED"),
     ],
 )
-async def test_a_setting_that_loses_what_is_acknowledged_is_said_at_the_start(
+async def test_an_unsafe_durability_setting_is_reported_at_the_start(
     postgresql: Server, command: str, undo: str, name: str
 ) -> None:
     await (await opened(postgresql.address)).close()

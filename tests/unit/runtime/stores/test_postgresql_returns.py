@@ -46,7 +46,7 @@ async def refusal(store: Store, asked: Claim | Write) -> str:
 CLAIM = Claim("a", "one", 1, "node")
 
 
-async def test_another_store_gets_nothing_of_what_was_meant_for_the_first(store: Store, admin: Any) -> None:
+async def test_a_replaced_store_receives_no_writes_meant_for_the_first(store: Store, admin: Any) -> None:
     assert (await store.claim(CLAIM)) is not None
     await admin.execute("UPDATE ringcast_store SET id = 'another'")
     assert "is not the store that was opened: its id is another" in await refusal(store, write(1))
@@ -64,7 +64,7 @@ async def test_a_server_without_the_tables_has_lost_the_store(store: Store, post
 
 
 @pytest.mark.parametrize("change", ["SET ver = 1, op_id = NULL", "DELETE"])
-async def test_a_row_that_has_gone_back_shows_an_older_state(store: Store, admin: Any, change: str) -> None:
+async def test_a_lower_row_version_reveals_a_rollback(store: Store, admin: Any, change: str) -> None:
     assert (await store.claim(CLAIM)) is not None
     for ver in (1, 2):
         assert (await store.write(write(ver))).outcome is Outcome.COMMITTED
@@ -76,7 +76,7 @@ async def test_a_row_that_has_gone_back_shows_an_older_state(store: Store, admin
     assert (await store.claim(CLAIM)) is not None
 
 
-async def test_a_fenced_write_is_no_older_state(store: Store) -> None:
+async def test_a_fenced_write_is_not_taken_for_a_rollback(store: Store) -> None:
     assert (await store.claim(CLAIM)) is not None
     assert (await store.claim(CLAIM)) is not None
     assert (await store.write(write(1))).outcome is Outcome.FENCED

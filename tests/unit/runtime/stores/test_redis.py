@@ -98,7 +98,7 @@ async def refused(address: str) -> str:
         ("", ""),
     ],
 )
-def test_what_cannot_keep_state_is_known_by_what_it_says(info: str, expected: str) -> None:
+def test_unusable_servers_are_recognized_from_info(info: str, expected: str) -> None:
     found = why_unusable(parse_info(info))
     assert expected in found
     assert bool(expected) == bool(found)
@@ -134,7 +134,7 @@ async def test_a_replica_is_refused_and_names_its_master(start: Start) -> None:
     assert f"use its master, 127.0.0.1:{master.port}" in await refused(replica.address)
 
 
-async def test_a_server_without_a_command_s_option_is_found_out_before_anything_is_saved(start: Start) -> None:
+async def test_a_missing_command_option_is_detected_before_any_save(start: Start) -> None:
     """The server hides its version and rejects an option as an old server would."""
     server = start()
     with asking(server) as admin:
@@ -192,7 +192,7 @@ def test_the_risk_of_a_failover_is_reported_if_there_is_a_replica() -> None:
     assert "failover" not in describe_risks(parse_info("connected_slaves:0"))
 
 
-async def test_who_may_not_see_all_settings_is_not_warned_at_each_start(start: Start) -> None:
+async def test_a_user_without_config_access_is_not_warned_at_each_start(start: Start) -> None:
     server = start()
     with asking(server) as admin:
         rights = "+@all", "-@admin", "-@dangerous", "+info"
@@ -203,7 +203,9 @@ async def test_who_may_not_see_all_settings_is_not_warned_at_each_start(start: S
     assert [event["log_level"] for event in said] == ["info"]
 
 
-async def test_settings_that_are_lost_while_it_runs_are_said(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_settings_that_become_unsafe_at_run_time_are_reported(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("ringcast.runtime.stores.redis.CHECK_INTERVAL", 0.0)
     server = start()
     async with opened(server.address) as store:
@@ -237,7 +239,7 @@ async def test_a_full_server_refuses_whole_writes(start: Start) -> None:
 # ---- what its user may do ------------------------------------------------------------------------------
 
 
-async def test_a_user_that_may_not_do_all_of_it_is_refused_at_the_start(start: Start) -> None:
+async def test_a_user_without_all_needed_rights_is_refused_at_the_start(start: Start) -> None:
     server = start()
     with asking(server) as admin:
         admin.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~ringcast:*", "+@all", "-zadd")

@@ -142,7 +142,7 @@ async def test_a_file_that_another_process_mends_is_waited_for(tmp_path: Path) -
     await store.close()
 
 
-async def test_what_queues_up_shares_a_commit(tmp_path: Path) -> None:
+async def test_queued_writes_share_a_commit(tmp_path: Path) -> None:
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     vers = [await claim(store, f"row {number}") for number in range(64)]
@@ -210,7 +210,7 @@ def rows_in(path: Path) -> dict[str, bytes]:
         connection.close()
 
 
-async def test_who_is_alone_again_and_again_does_not_wait_for_the_end_of_the_tick(
+async def test_a_repeated_lone_writer_commits_before_the_tick_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringcast.runtime.stores.sqlite.ALONE", 60.0)  # however busy the machine is
@@ -234,7 +234,7 @@ async def test_who_is_alone_again_and_again_does_not_wait_for_the_end_of_the_tic
     assert rows_in(tmp_path / "state.db") == {"row": b"54 ", "other": b"60 "}
 
 
-async def test_who_writes_without_end_lets_others_run(tmp_path: Path) -> None:
+async def test_a_continuous_writer_lets_other_tasks_run(tmp_path: Path) -> None:
     store, ver = await lonely(tmp_path / "state.db", "row")
     written = 0
 
@@ -368,7 +368,7 @@ async def test_a_claim_in_a_group_fences_what_comes_behind_it(tmp_path: Path) ->
     await store.close()
 
 
-async def test_the_log_is_copied_back_by_the_thread(tmp_path: Path) -> None:
+async def test_checkpoints_run_on_the_thread(tmp_path: Path) -> None:
     """SQLite must not checkpoint 1,000 pages during a commit on the loop's thread."""
     store = await hasty(tmp_path / "state.db")
     ver = await claim(store, "row")
@@ -381,7 +381,7 @@ async def test_the_log_is_copied_back_by_the_thread(tmp_path: Path) -> None:
     assert numbers_in(tmp_path / "state.db") == {"row": 299}
 
 
-async def test_one_that_cannot_be_written_does_not_spoil_its_group(tmp_path: Path) -> None:
+async def test_a_failed_write_does_not_spoil_its_group(tmp_path: Path) -> None:
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     vers = [await claim(store, f"row {number}") for number in range(4)]
@@ -480,7 +480,7 @@ def rubbish(tmp_path: Path) -> Path:
     return path
 
 
-async def test_a_file_that_is_none_is_named(rubbish: Path) -> None:
+async def test_an_invalid_database_file_is_named(rubbish: Path) -> None:
     store = SQLiteStore(rubbish)
     with pytest.raises(StoreError, match=r"state\.db cannot be opened"):
         await store.open()
@@ -501,7 +501,7 @@ async def test_closing_ends_when_the_file_cannot_be_checked(tmp_path: Path, monk
     await asyncio.wait_for(store.close(), 30)
 
 
-async def test_what_waits_at_the_end_is_done(tmp_path: Path) -> None:
+async def test_close_completes_pending_writes(tmp_path: Path) -> None:
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     ver = await claim(store, "row")

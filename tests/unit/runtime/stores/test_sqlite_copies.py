@@ -92,7 +92,7 @@ async def test_a_copy_without_its_log_is_refused_and_says_how_to_make_one(here: 
         assert await payload_in(there) == b"late", "with its log it is whole, also without the other file"
 
 
-async def test_a_copy_is_known_while_another_node_goes_on(here: Path, there: Path) -> None:
+async def test_a_copy_is_known_while_another_node_continues(here: Path, there: Path) -> None:
     async with opened(here) as one:
         async with opened(here) as two:
             await save(two, b"100")
@@ -103,7 +103,7 @@ async def test_a_copy_is_known_while_another_node_goes_on(here: Path, there: Pat
     assert await payload_in(there) == b"200", "nobody has it open: the file is all there is"
 
 
-async def test_who_knows_what_is_missing_can_go_on_with_a_copy(here: Path, there: Path) -> None:
+async def test_an_incomplete_copy_can_be_accepted_explicitly(here: Path, there: Path) -> None:
     async with opened(here) as store:
         await save(store, b"early")
         await copied_back(store)
@@ -144,7 +144,7 @@ async def test_a_backup_that_sqlite_makes_is_whole(
     assert await payload_in(here) == b"100"
 
 
-async def test_a_backup_that_is_made_while_the_log_is_copied_back_is_whole(
+async def test_a_backup_during_a_checkpoint_is_complete(
     here: Path, there: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """During a checkpoint, readers see the mark too."""
@@ -221,7 +221,7 @@ async def test_a_file_of_the_first_release_opens_as_it_was_left(here: Path, ther
     assert await payload_in(here) == b"200"
 
 
-async def test_a_mark_that_could_not_be_taken_back_is_when_the_file_is_closed(here: Path, there: Path) -> None:
+async def test_a_mark_left_by_a_failed_checkpoint_is_cleared_on_close(here: Path, there: Path) -> None:
     """Simulate a disk that fills up during the checkpoint."""
     async with opened(here) as store:
         await save(store, b"100")
@@ -268,7 +268,7 @@ def write_over(here: Path, other: Path) -> None:
     ("change", "said"),
     [(replace, "was replaced by another file"), (delete, "was deleted"), (write_over, "was written over")],
 )
-async def test_what_becomes_of_a_file_in_use_is_noticed_before_anything_is_saved(
+async def test_outside_changes_to_an_open_file_are_detected_before_a_save(
     here: Path, there: Path, change: Callable[[Path, Path], None], said: str
 ) -> None:
     async with opened(here) as store:
@@ -312,7 +312,7 @@ async def test_a_node_that_ends_leaves_the_log_of_a_new_file_alone(here: Path) -
     assert await payload_in(here) == b"newer"
 
 
-async def test_a_log_that_is_deleted_is_missed(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_deleted_wal_is_detected(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringcast.runtime.stores.sqlite_location.CHECK_INTERVAL", 0.0)
     async with opened(here) as store:
         await save(store, b"100")
@@ -335,7 +335,7 @@ async def test_a_link_and_a_relative_path_lead_to_the_file_from_everywhere(
     assert await payload_in(there) == b"200"
 
 
-async def test_two_nodes_that_copy_back_in_turn_are_no_strangers(here: Path) -> None:
+async def test_two_nodes_can_checkpoint_in_turn(here: Path) -> None:
     async with opened(here) as one, opened(here) as two:
         for number in range(10):
             await save(one, b"%d" % number)
@@ -356,7 +356,7 @@ async def test_an_old_sqlite_is_refused_with_both_versions(here: Path, monkeypat
     assert "3.24.0 or later" in said
 
 
-async def test_what_cannot_be_opened_says_what_to_do(tmp_path: Path) -> None:
+async def test_open_errors_give_advice(tmp_path: Path) -> None:
     assert "must be allowed to write" in await refused(tmp_path)
     (tmp_path / "file").write_bytes(b"something else" * 100)
     assert "name another one" in await refused(tmp_path / "file")
@@ -375,7 +375,7 @@ async def test_a_file_that_cannot_have_a_log_is_refused(here: Path, monkeypatch:
         await store.open()
 
 
-async def test_what_is_synced_reaches_the_disk_on_macos_too(here: Path) -> None:
+async def test_syncs_reach_the_disk_on_macos(here: Path) -> None:
     async with opened(here) as store:
         assert store._file._connection.execute("PRAGMA fullfsync").fetchone() == (1,)
 

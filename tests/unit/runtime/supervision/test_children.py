@@ -41,7 +41,9 @@ def family(strategy: Strategy, *children: str, restart: Restart = PERMANENT, is_
         (TypeError(), False, False, Blame.NOBODY),
     ],
 )
-def test_an_error_belongs_to_who_waits_for_it(error: Exception, is_asked: bool, has_run: bool, whose: Blame) -> None:
+def test_an_error_is_blamed_on_the_caller_or_the_actor(
+    error: Exception, is_asked: bool, has_run: bool, whose: Blame
+) -> None:
     assert blame(error, is_asked=is_asked, has_run=has_run, failures=(Fatal, KeyError)) == whose
 
 
@@ -63,7 +65,7 @@ def test_a_supervisor_without_children_is_up_at_once() -> None:
     assert Children(OneForOne(), random.Random(5)).declare([], 0.0) == [Ready()]
 
 
-def test_one_that_cannot_start_holds_up_its_siblings_only_if_they_restart_with_it() -> None:
+def test_a_failed_start_delays_only_siblings_that_restart_with_it() -> None:
     for strategy, others in ((OneForOne(backoff=PLAIN), True), (RestForOne(backoff=PLAIN), False)):
         one = Children(strategy, random.Random(5))
         one.declare([("a", PERMANENT), ("b", PERMANENT)], 0.0)
@@ -86,7 +88,9 @@ def test_one_that_cannot_start_holds_up_its_siblings_only_if_they_restart_with_i
     ],
 )
 @pytest.mark.parametrize("strategy", [OneForOne(backoff=PLAIN), OneForAll(backoff=PLAIN), RestForOne(backoff=PLAIN)])
-def test_restart_says_whether(strategy: Strategy, restart: Restart, has_failed: bool, again: bool) -> None:
+def test_the_restart_policy_decides_between_restart_and_end(
+    strategy: Strategy, restart: Restart, has_failed: bool, again: bool
+) -> None:
     one = family(strategy, "a", restart=restart)
     directives = one.failed("a", 5.0) if has_failed else one.ended("a", 5.0)
     assert directives == ([Start("a", 1.0, "a", 1)] if again else [End("a")])
@@ -131,7 +135,7 @@ def test_an_earlier_sibling_that_fails_meanwhile_widens_the_plan() -> None:
     assert one.up("b", 3.0) == [Start("c", 0.0, "b", 2)]
 
 
-def test_what_happens_to_one_that_is_to_stop_is_no_failure_of_its_own() -> None:
+def test_a_failure_of_a_child_due_to_stop_is_not_counted() -> None:
     one = family(OneForAll(max_restarts=1, backoff=PLAIN), "a", "b", "c")
     assert one.failed("a", 1.0) == [Stop("c", False)]
     assert one.failed("b", 1.0) == []
@@ -139,7 +143,7 @@ def test_what_happens_to_one_that_is_to_stop_is_no_failure_of_its_own() -> None:
     assert one.halted("c") == [Start("a", 1.0, "a", 1)]
 
 
-def test_one_that_is_just_starting_is_taken_along_too() -> None:
+def test_a_starting_child_joins_a_group_restart() -> None:
     one = Children(RestForOne(backoff=PLAIN), random.Random(5))
     one.declare([("a", PERMANENT), ("b", PERMANENT)], 0.0)
     assert one.up("a", 0.0) == [Start("b", 0.0, None, 0)]
@@ -173,7 +177,7 @@ def test_too_many_restarts_fail_the_supervisor() -> None:
     assert one.gone("a") == [Closed()]
 
 
-def test_none_at_all_may_be_allowed() -> None:
+def test_max_restarts_may_be_zero() -> None:
     assert family(OneForOne(max_restarts=0), "a").failed("a", 1.0) == [Escalate("a", 1)]
 
 
@@ -218,7 +222,7 @@ def test_the_root_counts_per_child_and_never_fails() -> None:
 # ---- the supervisor's end and beginning ----------------------------------------------------------
 
 
-def test_closing_for_good_ends_all_in_reverse_those_that_are_down_too() -> None:
+def test_a_final_close_ends_all_children_in_reverse_including_stopped_ones() -> None:
     one = family(OneForOne(backoff=PLAIN), "a", "b")
     one.declare([("c", PERMANENT), ("d", PERMANENT)], 0.0)
     assert one.close(is_final=True) == [Stop("d", True)]
@@ -245,7 +249,7 @@ def test_closing_keeps_all_but_temporary_children() -> None:
     assert list(one) == ["x", "a"], "what was added at run time comes after what is declared"
 
 
-def test_what_is_declared_no_longer_ends() -> None:
+def test_children_no_longer_declared_are_ended() -> None:
     one = Children(OneForOne(), random.Random(5))
     one.declare([("a", PERMANENT), ("b", PERMANENT), ("c", PERMANENT)], 0.0)
     for child in "abc":
@@ -261,7 +265,7 @@ def test_what_is_declared_no_longer_ends() -> None:
     assert one.ended("b", 1.0) == [End("b")], "the restart that is declared now counts"
 
 
-def test_closing_for_good_after_closing() -> None:
+def test_a_final_close_can_follow_a_close() -> None:
     one = family(OneForOne(), "a")
     assert one.close(is_final=False) == [Stop("a", False)]
     assert one.close(is_final=True) == []
@@ -269,7 +273,7 @@ def test_closing_for_good_after_closing() -> None:
     assert one.gone("a") == [Closed()]
 
 
-def test_what_comes_twice_or_from_strangers_changes_nothing() -> None:
+def test_duplicate_events_and_unknown_children_are_ignored() -> None:
     one = family(OneForAll(backoff=PLAIN), "a", "b")
     assert one.failed("x", 1.0) == one.ended("x", 1.0) == one.gone("x") == one.up("x", 1.0) == one.halted("x") == []
     one.add("a", TEMPORARY)
@@ -280,7 +284,7 @@ def test_what_comes_twice_or_from_strangers_changes_nothing() -> None:
     assert one.halted("b") == []
 
 
-def test_one_that_is_stopped_by_somebody_is_waited_for_no_longer() -> None:
+def test_a_child_stopped_from_outside_is_no_longer_awaited() -> None:
     one = family(OneForAll(backoff=PLAIN), "a", "b", "c")
     assert one.failed("a", 1.0) == [Stop("c", False)]
     assert one.gone("b") == []
@@ -300,7 +304,7 @@ def test_a_newcomer_that_fails_does_not_call_off_stops_in_progress() -> None:
     assert one.halted("b") == [Start("a", 1.0, "d", 2)]
 
 
-def test_what_ends_for_good_is_not_kept_after_all() -> None:
+def test_a_final_close_cannot_be_downgraded() -> None:
     one = family(OneForOne(), "a", "b")
     assert one.close(is_final=True) == [Stop("b", True)]
     assert one.close(is_final=False) == []
@@ -367,7 +371,7 @@ def test_children_that_a_lost_supervisor_has_halted_are_started_in_their_turn() 
     assert one.up("c", 0.0) == [Ready()]
 
 
-def test_a_failure_before_the_supervisor_has_declared_is_decided_about_then() -> None:
+def test_an_early_failure_is_handled_when_the_children_are_declared() -> None:
     one = found(OneForAll(backoff=PLAIN), "a", "b", "c")
     assert one.failed("b", 1.0) == one.failed("b", 1.0) == one.halted("c") == []
     assert one.declare(ABC, 2.0) == [Stop("a", False)]
@@ -378,28 +382,28 @@ def test_a_failure_before_the_supervisor_has_declared_is_decided_about_then() ->
 
 
 @pytest.mark.parametrize("strategy", [OneForAll(max_restarts=1, backoff=PLAIN), RestForOne(1, backoff=PLAIN)])
-def test_who_has_failed_with_another_is_counted_once(strategy: Strategy) -> None:
+def test_children_that_failed_together_count_once(strategy: Strategy) -> None:
     one = found(strategy, "a", "b", "c")
     assert one.failed("c", 1.0) == one.failed("a", 1.0) == []
     assert one.declare(ABC, 1.0) == [Stop("b", False)]
     assert one.halted("b") == [Start("a", 1.0, "a", 1)]
 
 
-def test_each_that_has_failed_for_itself_starts_again_for_itself() -> None:
+def test_children_that_failed_separately_restart_separately() -> None:
     one = found(OneForOne(max_restarts=2, backoff=PLAIN), "a", "b", "c")
     assert one.failed("a", 1.0) == one.failed("b", 1.0) == one.halted("c") == []
     assert one.declare(ABC, 1.0) == [Start("a", 1.0, "a", 1), Start("b", 1.0, "b", 2), Start("c", 0.0, None, 0)]
     assert one.up("c", 1.0) == [Ready()]
 
 
-def test_who_comes_up_again_or_is_away_before_the_supervisor_has_declared_has_not_failed() -> None:
+def test_a_child_that_is_up_or_away_at_declaration_has_not_failed() -> None:
     one = found(OneForAll(), "a", "b", "c")
     assert one.failed("a", 1.0) == one.up("a", 1.0) == one.ended("b", 1.0) == one.moved("b") == []
     assert one.failed("c", 1.0) == one.gone("c") == []
     assert one.declare(ABC[:2], 2.0) == [Ready()]
 
 
-def test_what_was_added_at_run_time_stays_behind_what_is_declared() -> None:
+def test_added_children_are_ordered_after_declared_ones() -> None:
     one = found(RestForOne(), "x", "a")
     one.add("early", PERMANENT, is_up=True)
     assert one.declare(ABC[:1], 0.0) == [Ready()]

@@ -12,7 +12,7 @@ from ringcast.actors.placement import Near
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 NOTICES: list[tuple[Any, str]] = []
-"""What all watchers of all nodes were told."""
+"""The notices received by all watchers on all nodes."""
 
 
 @pytest.fixture(autouse=True)
@@ -73,7 +73,7 @@ async def notices(c: Cluster, *expected: str) -> None:
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @pytest.mark.parametrize("other", [3, 4])
 @simulated
-async def test_watcher_and_watched_are_lost_at_once_and_the_watched_goes_on(on: int, other: int) -> None:
+async def test_watcher_and_watched_are_lost_at_once_and_the_watched_continues(on: int, other: int) -> None:
     async with cluster(6) as c:
         quarry = await spawned(c, c.node(on), PERMANENT)
         hunters = owned(c, Hunter, c.node(2))[:20]
@@ -114,7 +114,7 @@ async def test_a_keyed_actor_and_its_watcher_are_lost_at_once(on: int) -> None:
 
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @simulated
-async def test_who_watches_whenever_it_starts_is_told_once(on: int) -> None:
+async def test_a_watcher_that_watches_at_each_start_is_notified_once(on: int) -> None:
     async with cluster(5) as c:
         pairs = ((c.ref(Faithful, key), c.ref(Quarry, key)) for key in range(1000))
         hunter, quarry = next((h, q) for h, q in pairs if c.owner(h) is c.node(2) and c.owner(q) is c.node(on))
@@ -148,7 +148,7 @@ async def test_two_nodes_are_lost_one_after_the_other_while_watches_are_handed_o
 
 
 @simulated
-async def test_a_watch_that_was_told_is_not_handed_on() -> None:
+async def test_a_delivered_watch_is_not_handed_over() -> None:
     async with cluster(5) as c:
         quarry = await spawned(c, c.node(1), PERMANENT)
         for hunter in owned(c, Hunter, c.node(2))[:20]:
@@ -160,7 +160,7 @@ async def test_a_watch_that_was_told_is_not_handed_on() -> None:
 
 
 @simulated
-async def test_what_two_hand_on_is_told_once() -> None:
+async def test_a_watch_handed_over_twice_notifies_once() -> None:
     """The second handover arrives after the notice was delivered and all records of the watch are gone."""
     async with cluster(5) as c:
         quarry = await spawned(c, c.node(1), TEMPORARY)

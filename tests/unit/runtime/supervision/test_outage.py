@@ -123,7 +123,7 @@ def grown(world: World, strategy: Strategy, depth: int, width: int) -> tuple[Tre
 @pytest.mark.parametrize("depth", [0, 1, 2, 3])
 @pytest.mark.parametrize("strategy", [OneForOne(), OneForAll(), RestForOne()])
 @pytest.mark.parametrize("seed", range(5))
-def test_nobody_has_ended_when_the_dependency_is_back(strategy: Strategy, depth: int, seed: int) -> None:
+def test_all_actors_survive_an_outage_of_a_dependency(strategy: Strategy, depth: int, seed: int) -> None:
     world = World(seed)
     _, leaves = grown(world, strategy, depth, width=2)
     world.run_until(AWAY + 1.0)

@@ -70,7 +70,7 @@ async def test_children_that_were_removed_do_not_come_back_with_their_supervisor
 
 
 @simulated
-async def test_who_stops_a_child_from_outside_is_answered_when_that_is_noted() -> None:
+async def test_an_outside_stop_returns_once_it_is_recorded() -> None:
     async with cluster(5) as c:
         tree = await the_tree(c)
         for name in "bdf":

@@ -212,7 +212,7 @@ async def test_unnamed_actors_are_different(place: Place) -> None:
     assert await place.node.spawn(props(Worker)) != await place.node.spawn(props(Worker))
 
 
-async def test_what_an_actor_knows_of_itself(place: Place) -> None:
+async def test_a_spawned_actors_context(place: Place) -> None:
     parent = await place.node.spawn(props(Worker), name="parent")
     child = await parent.child("child")
     assert await child.parent() == parent
@@ -263,7 +263,7 @@ async def test_placement() -> None:
 
 
 @pytest.mark.parametrize("restart", [PERMANENT, TRANSIENT])
-async def test_a_failure_starts_it_again_under_the_same_ref(quick: Place, restart: Restart) -> None:
+async def test_a_failed_actor_restarts_under_the_same_ref(quick: Place, restart: Restart) -> None:
     worker = await quick.node.spawn(props(Worker, "w", size=2), restart=restart)
     await worker.set(5)
     epoch = await worker.epoch()
@@ -274,7 +274,7 @@ async def test_a_failure_starts_it_again_under_the_same_ref(quick: Place, restar
     assert gates.seen == ["start w", "stop w: failed", "start w"]
 
 
-async def test_it_is_started_again_without_waiting_for_a_message(quick: Place) -> None:
+async def test_a_restart_does_not_wait_for_a_message(quick: Place) -> None:
     worker = await quick.node.spawn(props(Worker, "w"))
     await tell(worker.fail)
     await eventually(lambda: gates.seen == ["start w", "stop w: failed", "start w"])
@@ -291,7 +291,7 @@ async def test_the_mailbox_is_kept(quick: Place) -> None:
     assert await getting == 3
 
 
-async def test_an_asked_failure_is_none_unless_it_is_fatal(quick: Place) -> None:
+async def test_an_error_in_an_ask_restarts_the_actor_only_if_fatal(quick: Place) -> None:
     worker = await quick.node.spawn(props(Worker, "w"))
     assert isinstance(await raised(worker.fail()), LookupError)
     assert gates.seen == ["start w"]
@@ -393,7 +393,7 @@ async def test_an_ask_of_an_actor_that_has_ended_leaves_nothing_pending(quick: P
 
 @pytest.mark.parametrize("kind", ["spawned", "keyed"])
 @pytest.mark.parametrize("how", ["stop", "fail"])
-async def test_children_are_stopped_first_last_started_first(quick: Place, kind: str, how: str) -> None:
+async def test_children_stop_before_their_parent_in_reverse_order(quick: Place, kind: str, how: str) -> None:
     node = quick.node
     parent = await node.spawn(props(Worker, "p")) if kind == "spawned" else node.ref(Worker, "p")
     children = [await parent.child(name, named) for name, named in (("a", True), ("b", False), ("c", True))]

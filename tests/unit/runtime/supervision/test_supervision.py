@@ -48,7 +48,7 @@ FAST = Backoff(first=0.01, limit=0.02, jitter=0)
 broken: set[str] = set()
 """Names of actors that cannot start."""
 plan: list[ChildSpec] = []
-"""What `App` declares."""
+"""The children that `App` declares."""
 
 
 @pytest.fixture(autouse=True)
@@ -181,7 +181,7 @@ async def started(place: Place, cls: type[App], *names: str) -> tuple[App, list[
         (Rest, ["fail b", "stop b: failed", "stop c: restarting", "start b", "start c"]),
     ],
 )
-async def test_who_is_started_again(quick: Place, cls: type[App], expected: list[str]) -> None:
+async def test_each_strategy_restarts_the_right_children(quick: Place, cls: type[App], expected: list[str]) -> None:
     _, (a, b, c) = await started(quick, cls, "a", "b", "c")
     for part in (a, b, c):
         await part.set(7)
@@ -265,7 +265,7 @@ async def test_an_open_stream_does_not_hold_a_restart_up(quick: Place) -> None:
         await anext(stream)
 
 
-async def test_what_any_actor_spawns_it_supervises_by_its_own_strategy(quick: Place) -> None:
+async def test_any_actor_supervises_its_children_by_its_own_strategy(quick: Place) -> None:
     boss = await quick.node.spawn(props(Boss, "boss"))
     a, b = await boss.hire("a"), await boss.hire("b")
     await b.get()
@@ -288,7 +288,7 @@ async def test_a_supervisor_is_started_once_for_the_cluster(quick: Place) -> Non
     assert await (await refs[0].child("a")).get() == 0
 
 
-async def test_one_that_cannot_start_is_retried_and_its_followers_wait(quick: Place) -> None:
+async def test_a_failed_start_is_retried_while_later_siblings_wait(quick: Place) -> None:
     broken.add("b")
     parts("a", "b", "c")
     app = await quick.node.supervise(Rest, name="app")
@@ -466,7 +466,7 @@ async def test_a_supervisor_that_is_stopped_ends_what_it_has_kept(quick: Place) 
     assert isinstance(await raised(app.names()), ActorStopped)
 
 
-async def test_a_supervisor_of_its_own_that_is_temporary_ends_with_its_children(quick: Place) -> None:
+async def test_a_failed_temporary_supervisor_ends_with_its_children(quick: Place) -> None:
     parts("a")
     app = await quick.node.spawn(props(App), name="app", restart=TEMPORARY)
     a = await app.child("a")
@@ -677,7 +677,7 @@ def test_child_specs_are_checked_where_they_are_written() -> None:
     assert ChildSpec(props(Part)).name == "Part"
 
 
-def test_children_that_have_to_be_awaited_are_refused_where_they_are_written() -> None:
+def test_an_async_children_method_is_refused_at_definition() -> None:
     with pytest.raises(TypeError, match="add_child"):
 
         class Waits(Supervisor):  # pyright: ignore[reportUnusedClass]
@@ -685,7 +685,7 @@ def test_children_that_have_to_be_awaited_are_refused_where_they_are_written() -
                 return ()
 
 
-def test_children_that_are_none_are_told_of() -> None:
+def test_children_returning_none_is_a_type_error() -> None:
     class Forgets(Supervisor):
         def children(self) -> Any:
             """Return nothing."""
@@ -717,7 +717,7 @@ async def test_supervise_checks_what_it_is_given(here: Place) -> None:
         ([props(Part)], "returns ChildSpec"),
     ],
 )
-async def test_wrong_children_fail_the_supervisor_with_words(quick: Place, wrong: Any, what: str) -> None:
+async def test_invalid_children_fail_the_supervisor_with_a_reason(quick: Place, wrong: Any, what: str) -> None:
     with capture_logs() as logs:
         plan[:] = wrong
         app = await quick.node.supervise(App, name="app")

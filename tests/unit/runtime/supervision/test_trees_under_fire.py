@@ -159,7 +159,7 @@ PLACES = {1: [(3, 4, 5), (4, 2, 3)], 5: [(2, 3, 4), (1, 3, 2)]}
 
 
 TOGETHER = {Team: ["abc", "abc", "abc"], Row: ["abc", "bc", "c"], Each: ["a", "b", "c"], Parent: ["abc", "abc", "abc"]}
-"""Who is started again when `a`, `b` or `c` has failed."""
+"""The children that restart when `a`, `b` or `c` fails."""
 
 
 @pytest.mark.parametrize("cls", TOGETHER)
@@ -307,7 +307,7 @@ async def test_a_node_leaves_at_any_moment_of_a_restart(top: int, cls: Any) -> N
 
 
 @simulated
-async def test_who_is_stopped_while_its_node_leaves_stays_so() -> None:
+async def test_an_actor_stopped_while_its_node_leaves_stays_stopped() -> None:
     async with on_fire(4) as c:
         at = Near(anchor(c, c.node(1)))
         workers = await asyncio.gather(
@@ -326,7 +326,7 @@ async def test_who_is_stopped_while_its_node_leaves_stays_so() -> None:
 
 
 @simulated
-async def test_what_waits_for_an_actor_goes_with_it_when_its_node_leaves() -> None:
+async def test_queued_messages_follow_an_actor_when_its_node_leaves() -> None:
     """A supervisor replies only once its children are up, and some supervisors have to move before then."""
     async with on_fire(4) as c:
         places, at = near(c, 1, 2, 3), Near(anchor(c, c.node(1)))

@@ -14,7 +14,7 @@ from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 pytestmark = pytest.mark.slow
 
 NOTICES: list[tuple[Any, str]] = []
-"""What all watchers of all nodes were told."""
+"""The notices received by all watchers on all nodes."""
 
 
 @pytest.fixture(autouse=True)
@@ -100,7 +100,7 @@ async def test_a_spawned_watcher_that_moves(how: str, on: int) -> None:
 
 @pytest.mark.parametrize("how", ["kill", "leave"])
 @simulated
-async def test_what_was_watched_is_lost_with_its_watcher(how: str) -> None:
+async def test_a_watcher_lost_together_with_its_target_is_notified_once(how: str) -> None:
     async with cluster(4) as c:
         place = near(c, c.node(2))
         quarry = await c.node(0).spawn(props(Quarry), name="q", on=place, restart=TEMPORARY)
@@ -145,7 +145,7 @@ async def test_a_keyed_watcher_that_a_new_node_takes() -> None:
 
 @pytest.mark.parametrize("how", ["kill", "leave"])
 @simulated
-async def test_both_move_one_after_the_other(how: str) -> None:
+async def test_watcher_and_target_move_one_after_the_other(how: str) -> None:
     async with cluster(5) as c:
         quarry = await c.node(0).spawn(props(Quarry), name="q", on=near(c, c.node(1)))
         hunter = await c.node(0).spawn(props(Hunter), name="h", on=near(c, c.node(2)))
@@ -162,7 +162,7 @@ async def test_both_move_one_after_the_other(how: str) -> None:
 
 
 @simulated
-async def test_who_watches_at_each_start_is_told_once() -> None:
+async def test_a_watcher_that_watches_at_each_start_is_notified_once() -> None:
     async with cluster(4) as c:
         quarry = await c.node(0).spawn(props(Quarry), name="q", on=near(c, c.node(1)))
         hunter = await c.node(0).spawn(props(Hunter, quarry), name="h", on=near(c, c.node(2)), restart=PERMANENT)

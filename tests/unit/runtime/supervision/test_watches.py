@@ -76,7 +76,7 @@ async def test_a_watch_follows_a_keyed_actor_that_moves() -> None:
         assert first.ready
 
 
-async def test_what_is_lost_with_its_node_has_ended_for_a_watcher_elsewhere() -> None:
+async def test_a_remote_watcher_is_notified_when_the_targets_node_is_lost() -> None:
     async with nodes(3, callers=1) as (first, second, caller):
         near = Near(await owned_by(second, caller))
         ref = await caller.spawn(props(Watched), restart=TEMPORARY, on=near)
@@ -91,7 +91,7 @@ async def test_what_is_lost_with_its_node_has_ended_for_a_watcher_elsewhere() ->
             await ref.ping()
 
 
-async def test_an_end_is_told_once_and_an_ended_watch_hears_nothing() -> None:
+async def test_an_end_is_notified_once_and_an_ended_watch_hears_nothing() -> None:
     async with nodes(2, callers=1) as (_, caller):
         ref = await caller.spawn(props(Watched))
         watcher = await caller.spawn(props(Watcher))

@@ -71,7 +71,9 @@ async def test_exposed_tasks_run(caller: Client | Node) -> None:
     assert ("work.py" in repr(vars(raised.value))) == isinstance(caller, Node)
 
 
-async def test_nothing_else_does(caller: Client | Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unexposed_tasks_are_refused(
+    caller: Client | Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("RINGCAST_AUDIT_LOG", str(log := tmp_path / "audit"))
     monkeypatch.setattr(audit, "_periods", {})
     refused: dict[Any, str] = {os.getpid: "not exposed", work.nap: "not exposed", work.fail_on_three: "credential"}

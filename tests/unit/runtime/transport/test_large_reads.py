@@ -28,7 +28,7 @@ class Mirror(Actor):
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def test_what_arrives_is_what_was_sent(new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+def test_large_messages_arrive_intact(new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     chance = random.Random(0)
     sizes = [(70_000,), (JOINED,), (JOINED + 1,), (3 * JOINED,), (PARTS,) * 4, (10, 100_000, 10, PARTS, 300_000)]
 
@@ -50,7 +50,7 @@ def test_what_arrives_is_what_was_sent(new_loop: Callable[[], asyncio.AbstractEv
         runner.run(there_and_back())
 
 
-async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_large_buffer_exists_only_while_a_large_message_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     handed: list[object] = []
     hand_over = LargeReads._hand_over
 
@@ -74,7 +74,7 @@ async def test_a_connection_has_a_basin_only_while_a_large_message_comes(monkeyp
     assert all(len(buffer) == BUFFER_BYTES for buffer in large_reads._spare)
 
 
-def test_a_piece_goes_across_buffers_and_leaves_no_crumbs() -> None:
+def test_a_piece_spans_buffers_and_absorbs_a_small_remainder() -> None:
     parts = [memoryview(b"a" * 10), memoryview(b"b" * 10_000), memoryview(b"c" * 10_000)]
     size = sum(map(len, parts))
     leaving = LargeOutgoing(1, deque(parts), size, False, False, b"", lambda: None, None, size)

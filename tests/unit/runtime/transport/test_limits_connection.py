@@ -127,7 +127,7 @@ async def alive(node: Node) -> None:
 # ---- frames ----------------------------------------------------------------------------------------
 
 
-async def test_what_is_right_is_answered(here: Place) -> None:
+async def test_valid_frames_are_answered(here: Place) -> None:
     async with rogue(here.node) as peer:
         peer.define()
         peer.say([wire.REQUEST, 7, 1, "k", 5000, 1, ["a", 1]])
@@ -172,7 +172,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("what", WRONG)
-async def test_what_is_wrong_ends_the_connection_and_costs_little(here: Place, what: str) -> None:
+async def test_invalid_frames_close_the_connection_cheaply(here: Place, what: str) -> None:
     node = here.node
     await alive(node)
     async with rogue(node) as peer:
@@ -229,7 +229,7 @@ async def test_messages_for_several_actors_mixed_reach_each_in_order(here: Place
             assert [what for seen, what in gates.seen if seen == key] == numbers
 
 
-async def test_a_value_that_cannot_be_decoded_costs_those_around_it_nothing(here: Place) -> None:
+async def test_an_undecodable_value_does_not_affect_its_neighbours(here: Place) -> None:
     unknown = msgpack.ExtType(Code.DATACLASS, packed(["nowhere:Nothing", 1]))
     async with rogue(here.node) as peer:
         peer.define()
@@ -244,7 +244,7 @@ async def test_a_value_that_cannot_be_decoded_costs_those_around_it_nothing(here
         assert answers[3] == [wire.REPLY, 3, "y"]
 
 
-async def test_a_hello_is_short_and_builds_nothing_of_claims(here: Place) -> None:
+async def test_a_hello_is_bounded_and_false_lengths_allocate_nothing(here: Place) -> None:
     for data in (
         struct.pack("!I", MAX_HELLO + 1),
         batch(HUGE * 3000),
@@ -343,7 +343,7 @@ async def test_half_a_frame_is_not_waited_for(begun: bytes, monkeypatch: pytest.
         assert "stopped in the middle of a frame" in await peer.cut_off()
 
 
-async def test_who_is_slow_or_silent_between_frames_is_not_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_or_idle_peer_is_not_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(liveness, "GRACE", 0.02)
     async with a_place(LOCAL, half_frame_timeout=0.2) as place, rogue(place.node) as peer:
         peer.define()

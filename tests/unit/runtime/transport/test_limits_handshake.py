@@ -69,7 +69,7 @@ async def test_half_open_connections_are_few_and_the_oldest_gives_way(channel: b
         await eventually(lambda: shaking(node, channel) == 0)
 
 
-async def test_a_handshake_has_its_time() -> None:
+async def test_a_handshake_times_out() -> None:
     async with a_place(REMOTE, handshake_timeout=0.3) as place:
         for channel in (LINKS, CLIENTS, CONTROL):
             async with half_open(place.owner, channel, 1) as [(reader, _)]:
@@ -88,7 +88,7 @@ async def test_a_flood_of_connections_is_closed_unread() -> None:
             await eventually(lambda: place.owner._membership.stats()["turned_away"] > before)
 
 
-async def test_a_channel_that_there_is_not_is_counted_and_fills_no_log(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_an_unknown_channel_is_counted_without_flooding_the_log(capfd: pytest.CaptureFixture[str]) -> None:
     async with a_place(LOCAL) as place:
         capfd.readouterr()
         for _ in range(3):
@@ -100,7 +100,7 @@ async def test_a_channel_that_there_is_not_is_counted_and_fills_no_log(capfd: py
         assert "channel" not in capfd.readouterr().err
 
 
-async def test_commands_are_few_at_a_time() -> None:
+async def test_concurrent_commands_are_limited() -> None:
     async with a_place(REMOTE, control_connections=2) as place:
         node = place.owner
         streams = [await dial_as(trust_like(node), node, CONTROL) for _ in range(2)]
@@ -157,7 +157,7 @@ def test_half_of_the_places_are_for_members() -> None:
         assert list(greeting) == connections[4:]
 
 
-def test_one_that_has_hung_up_is_a_stranger(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_a_socket_without_a_peer_can_be_added(pair: tuple[socket.socket, socket.socket]) -> None:
     greeting = PendingHandshakes(NodeConfig(), lambda: {})
     closed = socket.socket()
     greeting.add(Connection.__new__(Connection), closed)

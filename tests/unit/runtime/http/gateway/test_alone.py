@@ -57,7 +57,7 @@ def test_the_tutorials_test_passes_against_a_gateway_alone(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("role", ["member", "client"])
-async def test_the_shop_alone_until_sigterm(here: Place, role: str, tmp_path: Path) -> None:
+async def test_the_standalone_gateway_serves_until_sigterm(here: Place, role: str, tmp_path: Path) -> None:
     module, cluster, credential = shop.__name__, f"--cluster={here.node.cluster}", tmp_path / "web.credential"
     options = ["--http=127.0.0.1:0", "--json", cluster, f"--seed={here.node.address}", "--key=Stock=int"]
     options += [f"--authenticate={module}:user_of", f"--authorize={module}:may", f"--error={module}:OutOfStock=409"]

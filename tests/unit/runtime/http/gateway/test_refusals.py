@@ -1,4 +1,4 @@
-"""What the gateway decides before it makes a call. The node does not run, so an accepted call answers 503."""
+"""The gateway's checks before a call. The node does not run, so an accepted call answers 503."""
 
 import asyncio
 import json
