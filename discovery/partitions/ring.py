@@ -92,17 +92,16 @@ def _check_parts(key: object) -> None:
 
 def _encode(key: Key) -> bytes:
     """Encode `key` as tag, length and content. The length prefixes make the encoding injective."""
-    match key:
-        case str():
-            tag, content = b"s", key.encode("utf-8", "surrogatepass")
-        case int():
-            tag, content = b"i", key.to_bytes(key.bit_length() // 8 + 1, "big", signed=True)
-        case bytes():
-            tag, content = b"b", key
-        case UUID():
-            tag, content = b"u", key.bytes
-        case _:
-            tag, content = b"t", b"".join(map(_encode, key))
+    if isinstance(key, str):  # class patterns of `match` would double the time
+        tag, content = b"s", key.encode("utf-8", "surrogatepass")
+    elif isinstance(key, int):
+        tag, content = b"i", key.to_bytes(key.bit_length() // 8 + 1, "big", signed=True)
+    elif isinstance(key, bytes):
+        tag, content = b"b", key
+    elif isinstance(key, UUID):
+        tag, content = b"u", key.bytes
+    else:
+        tag, content = b"t", b"".join(map(_encode, key))
     return _LENGTH.pack(tag[0], len(content)) + content
 
 
@@ -113,8 +112,14 @@ def key_hash(class_name: str, key: Key) -> int:
         class_name: The actor class's name on the wire.
         key: A key that passes `check_key`.
     """
-    digest = hashlib.blake2b(_encode(class_name) + _encode(key), digest_size=8, person=_KEY_PERSON).digest()
-    return int.from_bytes(digest, "big")
+    hasher = _class_hasher(class_name).copy()
+    hasher.update(_encode(key))
+    return int.from_bytes(hasher.digest(), "big")
+
+
+@lru_cache(maxsize=1024)
+def _class_hasher(class_name: str) -> hashlib.blake2b:
+    return hashlib.blake2b(_encode(class_name), digest_size=8, person=_KEY_PERSON)
 
 
 def partition_of(hash64: int) -> int:

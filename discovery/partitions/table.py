@@ -69,9 +69,9 @@ class Share:
         self.running[partition] -= 1
         return False
 
-    def leave(self, partition: int) -> bool:
-        """Count an activation's end; return whether a draining partition is now empty."""
-        self.running[partition] -= 1
+    def leave(self, partition: int, count: int = 1) -> bool:
+        """Count the end of `count` activations; return whether a draining partition is now empty."""
+        self.running[partition] -= count
         return bool(self.draining >> partition & 1) and self.running[partition] == 0
 
     # On the membership thread

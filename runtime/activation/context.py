@@ -108,6 +108,8 @@ class ActivationContext:
             # awaiting would deadlock: an ancestor waits for this turn
             cell.host.background(cell.host.lifecycle.stop(ref))
         else:
+            await cell.host.stops.wait()
+            await self._permit()
             await cell.host.lifecycle.stop(ref, by=cell)
 
     async def watch(self, ref: Any) -> None:

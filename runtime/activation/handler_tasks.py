@@ -15,12 +15,15 @@ import asyncio
 import contextlib
 import contextvars
 import gc
-from collections.abc import Collection, Iterable, Mapping
+import sys
+import weakref
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from ...actors.turn import Turn, current_turn, running_turn
-from ..flow.slices import CHECK, Job, run_slice
+from ..flow.slices import CHECK, SHORT, Job, consume, run_slice
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -30,8 +33,8 @@ Task = asyncio.Task[Any]
 
 SCAN_MAX = 100
 """The number of tasks on a loop above which they are indexed."""
-CHECK_EVERY = 500
-"""The number of actors with `on_start`, or of concurrent side turns, after which `index_if_many` is due."""
+INDEX_AT = 1000
+"""The number of tasks of turns at which the index starts although no activation ends, so that its start is short."""
 AUDIT_DELAY = 1.0
 """Minimum seconds from the end of an activation to the audit."""
 AUDITS_PER_SECOND = 10_000
@@ -45,12 +48,16 @@ def tasks_by_cell(host: Host) -> Mapping[Cell, Collection[Task]]:
     if index is not None:
         index.audit_later()
         return index.by_cell
-    tasks = asyncio.all_tasks(loop)
+    unfinished = _unfinished(loop)
+    tasks = set(islice(unfinished, SCAN_MAX + 1))
+    if are_many := len(tasks) > SCAN_MAX:
+        turn_tasks: TurnTasks | None = getattr(loop.get_task_factory(), "turn_tasks", None)
+        tasks.update(unfinished if turn_tasks is None else turn_tasks.unfinished())
     found: dict[Cell, list[Task]] = {}
     for task in tasks.difference(host.runners.tasks):
         if (turn := _started_by(task)) is not None:
             found.setdefault(turn[0], []).append(task)
-    if len(tasks) > SCAN_MAX:
+    if are_many:
         with contextlib.suppress(NotImplementedError):  # simulated loops have no task factories
             TaskIndex(loop).install(found)
     return found
@@ -65,18 +72,32 @@ def tasks_to_end(cell: Cell) -> list[Task]:
     return tasks
 
 
-def index_if_many(host: Host) -> None:
-    """Start the index if the tasks have become many. Called while they grow, so that the first scan is short."""
-    if _index_of(host.loop) is None:
-        tasks_by_cell(host)
-
-
 def stop_indexing(loop: asyncio.AbstractEventLoop) -> None:
     """Run a last audit and restore the loop's task factory. Other nodes on the loop index it again if they need to."""
     if (index := _index_of(loop)) is not None:
-        for _ in index.audit(asyncio.all_tasks(loop)):
+        for _ in index.audit():
             pass
         index.uninstall()
+
+
+class TurnTasks:
+    """The tasks of turns that `ExitGuard` has created. An index starts from these instead of all tasks of the loop."""
+
+    def __init__(self) -> None:
+        """Start empty."""
+        self._tasks: set[weakref.ref[Task]] = set()
+        self._added = 0
+
+    def add(self, host: Host, task: Task) -> None:
+        """Record a new task, and start the index if they have become many."""
+        self._tasks.add(weakref.ref(task, self._tasks.discard))
+        self._added += 1
+        if self._added % INDEX_AT == 0 and len(self._tasks) >= INDEX_AT and _index_of(host.loop) is None:
+            tasks_by_cell(host)
+
+    def unfinished(self) -> Iterator[Task]:
+        """Return those that are not done."""
+        return (task for ref in list(self._tasks) if (task := ref()) is not None and not task.done())
 
 
 class TaskIndex:
@@ -138,31 +159,50 @@ class TaskIndex:
             self._timer = self._loop.call_later(self._delay, self._begin_audit, context=contextvars.Context())
 
     def _begin_audit(self) -> None:
-        tasks = asyncio.all_tasks(self._loop)
         self._timer = None
-        self._delay = max(AUDIT_DELAY, len(tasks) / AUDITS_PER_SECOND)
-        self._continue_audit(self.audit(tasks))
-        if len(tasks) <= SCAN_MAX:
-            self.uninstall()
+        self._continue_audit(self.audit())
 
     def _continue_audit(self, job: Job) -> None:
-        if not run_slice(job):
+        if not run_slice(job, SHORT):
             self._loop.call_soon(self._continue_audit, job)
 
-    def audit(self, tasks: Iterable[Task]) -> Job:
+    def audit(self) -> Job:
         """Record the tasks that bypassed the factory, and cancel those whose activation has ended."""
         ended, self.last_turns = self.last_turns, {}
-        for task in tasks:
-            turn = None if task.done() else _started_by(task)
+        count = 0
+        for task in _all_tasks(self._loop):
+            yield CHECK
+            if task is None or task.done() or task.get_loop() is not self._loop:
+                continue
+            count += 1
+            turn = _started_by(task)
             if turn is not None and task not in self.by_cell.get(turn[0], ()):
                 cell: Cell = turn[0]
                 self._add(cell, task)
                 if not cell.is_registered or turn[1] <= self.last_turns.get(cell, ended.get(cell, 0)):
                     task.cancel()
-            yield CHECK
+        self._delay = max(AUDIT_DELAY, count / AUDITS_PER_SECOND)
+        if count <= SCAN_MAX and not self.last_turns:
+            self.uninstall()
         while ended:  # these may be the last references, and freeing a cell takes time too
             ended.popitem()
             yield CHECK
+
+
+def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
+    """Return the loop's tasks, possibly among finished ones, those of other loops, and None.
+
+    Before Python 3.14, `asyncio.all_tasks` takes a microsecond per task. Copying its weak references takes a fiftieth.
+    """
+    names = vars(asyncio.tasks)
+    registry = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
+    if registry is None or names.get("_eager_tasks"):
+        return iter(asyncio.all_tasks(loop))
+    return (ref() for ref in consume(list(registry.data)))
+
+
+def _unfinished(loop: asyncio.AbstractEventLoop) -> Iterator[Task]:
+    return (task for task in _all_tasks(loop) if task is not None and not task.done() and task.get_loop() is loop)
 
 
 def _index_of(loop: asyncio.AbstractEventLoop) -> TaskIndex | None:

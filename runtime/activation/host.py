@@ -15,8 +15,9 @@ import hashlib
 import math
 import random
 import zlib
-from collections.abc import Callable, Container, Coroutine
+from collections.abc import Callable, Container, Coroutine, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -31,11 +32,12 @@ from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
-from ..flow.slices import BUDGET, CHECK, TASK, UPDATE, Job, consume, run_slice, run_to_end
+from ..flow.scheduler import Scheduler, Throttle
+from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume, run_slice, run_to_end
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
-from .handler_tasks import CHECK_EVERY, index_if_many, stop_indexing, tasks_by_cell
+from .handler_tasks import stop_indexing, tasks_by_cell
 from .idempotency import Remembered, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
@@ -55,6 +57,8 @@ DRAIN_FEW = 50
 """Up to this many remaining cells are checked again after each one that ends."""
 DRAIN_CHECKS_PER_SECOND = 100_000
 """Maximum cells checked per second while the node waits for them to end."""
+STOPS_PER_ITERATION = 10
+"""Maximum calls of `stop` that begin in one loop iteration."""
 
 
 class Host:
@@ -97,13 +101,15 @@ class Host:
         self.queues = QueueSearch()
         self.on_failure: Callable[[BaseException], None] | None = None
         """Stops the node after an internal error in work that runs in slices."""
+        self._scheduler = Scheduler(self.background, self._job_failed)
+        self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
         self._window_open = False
-        self.outflows: dict[tuple[Sink, int], Outflow] = {}
+        self.outflows: dict[Sink, dict[int, Outflow]] = {}
+        """The open streams by reader and call number."""
         self.log = get_logger("ringcast").bind(node=node_id)
         self.activations = 0
         self._epochs = 0
-        self._on_starts = 0
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
@@ -133,13 +139,12 @@ class Host:
         """
         kinds = [kind for kind in self.kinds.by_name.values() if kind.cells and not self.ownership.stays(kind)]
         owners = {kind: self.kinds.owners(kind) for kind in kinds}
-        cells = [cell for cell in self.ownership.paused if cell.kind in owners]  # first, because calls wait in them
-        for kind in kinds:
-            cells += kind.cells.values()
+        waited_for = list(self.ownership.paused) if kinds else []
+        cells = chain(waited_for, *(kind.pages.walk() for kind in kinds))
 
         def has_moved(cell: Cell) -> bool:
-            is_keyed = cell.spawn_state is None
-            return is_keyed and cell.retiring is None and not self.ownership.belongs_here(cell, owners[cell.kind])
+            may_move = cell.spawn_state is None and cell.kind in owners
+            return may_move and cell.retiring is None and not self.ownership.belongs_here(cell, owners[cell.kind])
 
         def release() -> Job:
             slow: list[Cell] = []
@@ -157,7 +162,7 @@ class Host:
             goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.is_going
             return goes_on and not self.lifecycle.stops_with_its_parent(cell)
 
-        self.run_in_slices(self.retire_each(self.cells(), "leaving", must_move))
+        self.run_in_slices(self.retire_each(self.walk(), "leaving", must_move))
 
     def _cancel_overdue(self, cells: list[Cell]) -> Job:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
@@ -203,6 +208,7 @@ class Host:
     def make_cell(self, kind: Kind, key: Any) -> Cell:
         """Create and register the cell of an actor whose class is imported."""
         cell = kind.cells[key] = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
+        cell.page = kind.pages.add(cell)
         self.activations += 1
         return cell
 
@@ -247,7 +253,7 @@ class Host:
         sink = envelope[3]
         if once is None or sink is None:
             return envelope
-        message, args, kwargs, _, number, deadline, chain, trace = envelope
+        message, args, kwargs, _, number, deadline, callers, trace = envelope
         if cell.remembered is None:
             cell.remembered = {}
         place = (message.name, once)
@@ -261,7 +267,7 @@ class Host:
         make_room(remembered)
         first = Remembered(once, arguments, sink, number, self.codec.copy, partial(remembered.pop, place, None))
         remembered[place] = first
-        return (message, args, kwargs, first, number, deadline, chain, trace)
+        return (message, args, kwargs, first, number, deadline, callers, trace)
 
     async def wait_for_view(self, seconds: float) -> None:
         """Wait for the next view, for at most `seconds`.
@@ -291,16 +297,16 @@ class Host:
         return task
 
     def run_in_slices(self, job: Job) -> None:
-        """Run a job's first slice now, and the others in the background."""
-        if not run_slice(job) and self.ended is None:
-            self.background(self._finish(job))
+        """Run a job in the background; see `Scheduler.run`. A node that has ended runs only the first slice."""
+        if self.ended is None:
+            self._scheduler.run(job)
+        else:
+            run_slice(job)
 
-    async def _finish(self, job: Job) -> None:
-        try:
-            await run_to_end(job)
-        except Exception as error:
-            if self.on_failure is None:
-                raise
+    def _job_failed(self, error: Exception) -> None:
+        if self.on_failure is None:
+            self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
+        else:
             self.on_failure(error)
 
     def owns(self, task: asyncio.Task[Any]) -> bool:
@@ -322,13 +328,13 @@ class Host:
 
     def pull(self, sink: Sink, number: int, count: int) -> None:
         """Give a stream's handler room for more items."""
-        outflow = self.outflows.get((sink, number))
+        outflow = self.outflows.get(sink, {}).get(number)
         if outflow is not None:
             outflow.pull(count)
 
     def stop_stream(self, sink: Sink, number: int) -> None:
         """Cancel a stream whose reader has already been notified of its end."""
-        outflow = self.outflows.get((sink, number))
+        outflow = self.outflows.get(sink, {}).get(number)
         if outflow is not None:
             cancel_call(outflow.cell, sink, number, expired=False)
 
@@ -340,15 +346,9 @@ class Host:
                 self.stop_stream(sink, number)
                 yield TASK
 
-        self.run_in_slices(close([number for reader, number in self.outflows if reader == sink]))
+        self.run_in_slices(close(list(self.outflows.get(sink, ()))))
 
     # ---- failure and shutdown --------------------------------------------------------------------
-
-    def note_on_start(self) -> None:
-        """Count a call of `on_start`, where actors often start long-lived tasks."""
-        self._on_starts += 1
-        if self._on_starts % CHECK_EVERY == 0:
-            index_if_many(self)
 
     def started(self, cell: Cell) -> None:
         """Report that a spawned actor has started. A supervisor is reported later, once its children have."""
@@ -412,12 +412,12 @@ class Host:
             self.lifecycle.is_down(cell, "failed", f"{type(fault).__name__}: {fault}")
 
     def retire_each(
-        self, cells: list[Cell], reason: str, is_due: Callable[[Cell], bool], slow: list[Cell] | None = None
+        self, cells: Iterable[Cell], reason: str, is_due: Callable[[Cell], bool], slow: list[Cell] | None = None
     ) -> Job:
-        """Retire the cells for which `is_due` holds, emptying the list. Add those that end only later to `slow`."""
+        """Retire the cells for which `is_due` holds. Add those that end only later to `slow`."""
         tasks: Container[Cell] | None = None
         cost = 0
-        for cell in consume(cells):
+        for cell in cells:
             cost += CHECK
             if cell.is_registered and is_due(cell):
                 if tasks is None:
@@ -428,7 +428,7 @@ class Host:
                     cost += TASK
                     if slow is not None:
                         slow.append(cell)
-            if cost >= BUDGET:  # costs are yielded together, because `tasks` is stale after a yield
+            if cost >= SHORT:  # costs are yielded together, because `tasks` is stale after a yield
                 yield cost
                 tasks, cost = None, 0
         yield cost
@@ -497,6 +497,7 @@ class Host:
         cells = cell.kind.cells
         if cells.get(cell.key) is cell:
             del cells[cell.key]
+            cell.kind.pages.remove(cell, cell.page)
             cell.kind.ended_turns += (cell.number or 1) - 1
         cell.settle()
         if cell.spawn_state is not None and reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node:
@@ -545,43 +546,67 @@ class Host:
         what = f"{actor}.{method} was not begun: node {self.node_id} leaves, and no other can run it"
         return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=self.node_id)
 
+    def fence_keyed(self) -> Job:
+        """Do most of the work of `fence` in slices. The gate must stay shut from before this job until after `fence`.
+
+        It leaves out supervision trees, which end as a whole, and cells whose messages would create the next cell.
+        """
+        tasks: Container[Cell] | None = None
+        cost = 0
+        for cell in self.walk():
+            cost += UPDATE
+            if cell.is_registered and cell.spawn_state is None and cell.children is None and not cell.queue:
+                if tasks is None:
+                    tasks = tasks_by_cell(self)
+                if self._fence_cell(cell, tasks):
+                    self.background(self.retire(cell))
+                if cell.actor is not None:
+                    cost += TASK
+            if cost >= SHORT:  # as in `retire_each`
+                yield cost
+                tasks, cost = None, 0
+
     def fence(self) -> None:
         """End all activations immediately, because other nodes may already have reactivated them.
 
         Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages
         stay on this node until a view names their owner.
 
-        This is one step of the loop however many cells there are: a cell left for a later slice could still act.
-        Only the `on_stop` hooks of idle actors are started in slices.
+        This is one step of the loop, because the gate may open after it. Only `on_stop` hooks are started in slices.
         """
         tasks = tasks_by_cell(self)
         cells = self.cells()
-        hooks: list[Cell] = []
         for cell in cells:
             cell.children = None  # local children are fenced too; remote ones see that this node is lost
-        for cell in cells:
-            was_going = cell.retiring is not None
-            running = [envelope for envelope, *_ in cell.side_turns]
-            if cell.current is not None:
-                running.append(cell.current)
-            cell.retiring = FENCED
-            for envelope in running:
-                if (sink := envelope[3]) is not None:
-                    why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
-                    sink.fail(envelope[4], self.lost(cell, envelope, why))
-            cell.cancel_timers()
-            self._remove(cell, FENCED)
-            if cell.spawn_state is not None:
-                self.lifecycle.released(cell, FENCED)
-            if cell.task is not None or cell.side:
-                if not was_going:  # a retiring cell is about to end anyway
-                    cell.cancel_turns()
-            elif cell in tasks:
-                self.background(self.retire(cell))
-            elif cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop:
-                hooks.append(cell)
+        hooks = [cell for cell in cells if self._fence_cell(cell, tasks)]
         self.ownership.fenced()
         self.run_in_slices(self._stop_fenced(hooks))
+
+    def _fence_cell(self, cell: Cell, tasks: Container[Cell]) -> bool:
+        """End one activation; return whether it is idle and the caller must still `retire` it to run `on_stop`."""
+        was_going = cell.retiring is not None
+        running = [envelope for envelope, *_ in cell.side_turns]
+        if cell.current is not None:
+            running.append(cell.current)
+        cell.retiring = FENCED
+        for envelope in running:
+            if (sink := envelope[3]) is not None:
+                why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
+                sink.fail(envelope[4], self.lost(cell, envelope, why))
+        cell.cancel_timers()
+        self._remove(cell, FENCED)
+        if cell.spawn_state is not None:
+            self.lifecycle.released(cell, FENCED)
+        if cell.task is not None or cell.side:
+            if not was_going:  # a retiring cell is about to end anyway
+                cell.cancel_turns()
+        elif cell in tasks:
+            self.background(self.retire(cell))
+        elif cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop:
+            return True
+        else:
+            cell.actor = None
+        return False
 
     def _stop_fenced(self, cells: list[Cell]) -> Job:
         for cell in consume(cells):
@@ -604,14 +629,19 @@ class Host:
             if count > DRAIN_FEW:  # a pass after each retirement would take quadratic time
                 await asyncio.sleep(min(count / DRAIN_CHECKS_PER_SECOND, end - monotonic()))
         self._is_drained = True
-        for cell in self.cells():
-            if not cell.is_going and not self.lifecycle.stops_with_its_parent(cell):
-                cell.retire("leaving")
-            cell.cancel_turns()
+        await run_to_end(self._cancel_remaining())
         for _ in range(50):
             if not self.count():
                 break
             await asyncio.sleep(0.02)
+
+    def _cancel_remaining(self) -> Job:
+        for cell in self.walk():
+            if cell.is_registered:
+                if not cell.is_going and not self.lifecycle.stops_with_its_parent(cell):
+                    cell.retire("leaving")
+                cell.cancel_turns()
+            yield 2 * TASK
 
     async def _retire_all(self) -> bool:
         """Retire activations because the node is leaving; return whether some must be checked again soon.
@@ -635,7 +665,7 @@ class Host:
                 cell.refuse_rest(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
             return True
 
-        await run_to_end(self.retire_each(self.cells(), "leaving", may_retire))
+        await run_to_end(self.retire_each(self.walk(), "leaving", may_retire))
         return is_awaited
 
     def note_retired(self, cell: Cell) -> None:
@@ -649,11 +679,12 @@ class Host:
         await self._retirements.setdefault(cell, asyncio.Event()).wait()
 
     def cells(self) -> list[Cell]:
-        """Return a snapshot of this node's activations."""
-        cells: list[Cell] = []
-        for kind in list(self.kinds.by_name.values()):
-            cells += kind.cells.values()
-        return cells
+        """Return a snapshot of this node's activations. Work in slices uses `walk` instead."""
+        return list(self.walk())
+
+    def walk(self) -> Iterator[Cell]:
+        """Return the present activations without copying them all; see `Pages.walk`."""
+        return chain.from_iterable([kind.pages.walk() for kind in list(self.kinds.by_name.values()) if kind.cells])
 
     def count(self) -> int:
         """Return the number of this node's activations."""
@@ -665,7 +696,7 @@ class Host:
             "actors": self.count(),
             "activations": self.activations,
             "restarts": self.restarts,
-            "streams_open": len(self.outflows),
+            "streams_open": sum(map(len, self.outflows.values())),
             **self.ownership.stats(),
         }
 

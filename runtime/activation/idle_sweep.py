@@ -62,7 +62,7 @@ class IdleSweep:
     def _sweep(self, timeouts: dict[Kind, float]) -> Job:
         for kind, idle_after in timeouts.items():
             has_expired = partial(_is_idle_since, monotonic() - idle_after)
-            yield from self._host.retire_each(list(kind.cells.values()), "idle", has_expired)
+            yield from self._host.retire_each(kind.pages.walk(), "idle", has_expired)
             yield CHECK
 
 

@@ -26,6 +26,7 @@ from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import Member, View
 from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
+from .pages import Pages
 
 if TYPE_CHECKING:
     from ...discovery.partitions.table import Share
@@ -58,6 +59,7 @@ class Kind:
         "looked_for_until",
         "name",
         "owners",
+        "pages",
         "share",
         "supervises",
         "version",
@@ -67,6 +69,8 @@ class Kind:
     def __init__(self, name: str, actor: ActorType | None) -> None:
         """Create the record of a class. `actor` is None if this process has not imported it."""
         self.cells: dict[Any, Cell] = {}
+        self.pages: Pages[Cell] = Pages()
+        """The same cells, for work in slices."""
         self.looked_for_until = 0.0
         """Monotonic time before which a missing class is not searched for again."""
         self.share: Share | None = None
@@ -236,11 +240,11 @@ class Kinds:
             kind = self._keyed[cls] = self._checked(cls)
         if type(key) is not str and type(key) is not int:
             key = key_for(cls, key)
+            if is_spawned(key):
+                raise TypeError(
+                    f"{key!r} cannot be an actor's key: it names a spawned actor; use the ref that spawn returned"
+                )
         check_key(key)
-        if is_spawned(key):
-            raise TypeError(
-                f"{key!r} cannot be an actor's key: it names a spawned actor; use the ref that spawn returned"
-            )
         return ref_class(kind.actor)(self._caller, kind.name, key, None)
 
     def _checked(self, cls: type[Any]) -> Kind:
@@ -343,10 +347,15 @@ class Kinds:
 
     def owner_or_none(self, kind: Kind, key: Any) -> str | None:
         """Return the id of the member that owns a keyed actor; None if nobody hosts its class."""
-        owners = self.owners(kind)
+        owners = kind.owners if kind.version == self.version else self.owners(kind)
+        if kind.is_alone:
+            return owners[0]
         if not owners:
             return None
-        return owners[0] if kind.is_alone else owners[partition_of(key_hash(kind.name, key))]
+        cell = kind.cells.get(key)
+        if cell is not None and cell.partition >= 0:
+            return owners[cell.partition]
+        return owners[partition_of(key_hash(kind.name, key))]
 
     def is_coming(self, kind: Kind) -> bool:
         """Return whether a class has no host yet, but this node has just imported it and is about to host it."""

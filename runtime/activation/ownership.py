@@ -28,7 +28,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS, Share
-from ..flow.slices import CHECK, TASK, Job, consume
+from ..flow.slices import CHECK, TASK, UPDATE, Job
 from .lease import LeaseWatch
 
 if TYPE_CHECKING:
@@ -69,7 +69,9 @@ class Ownership:
         self._gate = gate
         self._lease_watch = lease_watch
         self._paused: dict[Cell, None] = {}
-        self._left: list[tuple[Share, int]] = []
+        self._left: dict[tuple[Share, int], int] = {}
+        """The number of ended activations that are still counted, by partition."""
+        self._is_refusing = False
         self._ended: list[Share] = []
         """The shares whose bulk count is released once all output is written."""
         self._recounts: dict[object, Share] = {}
@@ -140,7 +142,7 @@ class Ownership:
             assert share is not None, "the activation was counted in this partition"
             if not self._left and not self._ended:
                 self._lease_watch.loop.call_soon(self._release_counts)
-            self._left.append((share, partition))
+            self._left[share, partition] = self._left.get((share, partition), 0) + 1
 
     def _release_counts(self) -> None:
         if self._lease_watch.is_waiting and self._lease_watch.hold(self):
@@ -148,11 +150,11 @@ class Ownership:
         if self.links_with_unsent_replies:
             self._lease_watch.loop.call_later(UNSENT_POLL_INTERVAL, self._release_counts)
             return
-        left, self._left = self._left, []
+        left, self._left = self._left, {}
         ended, self._ended = self._ended, []
         is_waited_for = False
-        for share, partition in left:
-            is_waited_for |= share.leave(partition)
+        for (share, partition), count in left.items():
+            is_waited_for |= share.leave(partition, count)
         for share in ended:
             _count(share, -1)
             is_waited_for |= share.draining != 0
@@ -187,16 +189,16 @@ class Ownership:
                 kind.is_bulk_counted = False
                 token = object()
                 self._recounts[token] = kind.share
-                recounts.append(self._recount(token, kind.share, list(kind.cells.values())))
+                recounts.append(self._recount(token, kind.share, kind.pages.walk()))
         self.host.run_in_slices(cost for recount in recounts for cost in recount)
 
-    def _recount(self, token: object, share: Share, cells: list[Cell]) -> Job:
+    def _recount(self, token: object, share: Share, cells: Iterable[Cell]) -> Job:
         """Count activations individually. The bulk count stays until the output of ended ones is written."""
-        for cell in consume(cells):
+        for cell in cells:
             if cell.partition == UNCOUNTED:
                 cell.partition = partition = _NUMBERS[partition_of(key_hash(cell.kind.name, cell.key))]
                 share.running[partition] += 1
-            yield 2 * CHECK
+            yield CHECK
         if self._recounts.pop(token, None) is None:
             return  # a fence has released the bulk count
         if not self._left and not self._ended:
@@ -206,9 +208,9 @@ class Ownership:
 
     def fenced(self) -> None:
         """Release all remaining counts, after `Host.fence` has removed every activation."""
-        left, self._left = self._left, []
-        for share, partition in left:
-            share.running[partition] -= 1
+        left, self._left = self._left, {}
+        for (share, partition), count in left.items():
+            share.leave(partition, count)
         ended, self._ended = self._ended, []
         recounts, self._recounts = self._recounts, {}
         for share in (*ended, *recounts.values()):
@@ -248,9 +250,18 @@ class Ownership:
         """Fail the messages in all mailboxes, because the lease is lost."""
         if self._left or self._ended:
             self._lease_watch.loop.call_soon(self._release_counts)
-        for cell in self.host.cells():
-            if cell.queue or cell.parked:
+        if not self._is_refusing:
+            self._is_refusing = True
+            self.host.run_in_slices(self._refuse_all())
+
+    def _refuse_all(self) -> Job:
+        for cell in self.host.walk():
+            if not self._lease_watch.is_lost:
+                break
+            if waiting := len(cell.queue or ()) + len(cell.parked or ()):
                 self._refuse(cell)
+            yield CHECK + 2 * UPDATE * waiting
+        self._is_refusing = False
 
     def _refuse(self, cell: Cell) -> None:
         cell.refuse_rest(lambda envelope: self._lease_watch.refusal(cell.name, envelope[0].name))

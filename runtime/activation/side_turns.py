@@ -11,6 +11,8 @@ SideTurn = tuple[Envelope, "asyncio.Task[None]", float, bool]
 
 NOTICE_DELAY = 0.25
 """Seconds that `on_terminated` keeps its place behind a message which waits for readers."""
+INDEX_AT = 2000
+"""The number of side turns at which they are indexed in advance, so that the first search stays short."""
 
 
 class SideTurns(dict[int, SideTurn]):
@@ -32,6 +34,8 @@ class SideTurns(dict[int, SideTurn]):
         self.blocking += side_turn[3]
         if self._by_call is not None:
             self._by_call[key_of(side_turn[0])] = turn
+        elif len(self) == INDEX_AT:
+            self._index()
 
     def remove(self, turn: int) -> None:
         """Forget a turn that has ended."""

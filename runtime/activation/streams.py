@@ -83,7 +83,7 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
     set_turn((cell, turn[1], (*envelope[:DEADLINE], math.inf, *envelope[DEADLINE + 1 :])))
     outflow = Outflow(cell)
     flows = cell.host.outflows
-    flows[sink, number] = outflow
+    flows.setdefault(sink, {})[number] = outflow
     try:
         async with aclosing(message.function(cell.actor, *args, **(kwargs or {}))) as items:  # type: ignore[misc]
             async for item in items:
@@ -94,4 +94,7 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
                 sink.item(number, item)
         sink.end(number)
     finally:
-        flows.pop((sink, number), None)
+        if sink in flows:
+            flows[sink].pop(number, None)
+            if not flows[sink]:
+                del flows[sink]

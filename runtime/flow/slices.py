@@ -1,7 +1,7 @@
 """Cuts work on many items into slices, so that the event loop serves calls between them.
 
 A *job* is a generator that yields the estimated cost of each item after handling it. A slice ends when the costs reach
-`BUDGET`. Estimates are used instead of a clock because they include the work that an item leaves to later callbacks,
+a budget. Estimates are used instead of a clock because they include the work that an item leaves to later callbacks,
 and because simulations stay deterministic.
 
 A job must iterate over a snapshot, and check each item again when it gets to it.
@@ -13,12 +13,16 @@ import asyncio
 from collections.abc import Generator, Iterator
 from typing import Final, TypeVar
 
+from ringcast.clock import monotonic
+
 T = TypeVar("T")
 
 Job = Generator[int, None, None]
 
 BUDGET: Final = 1500
-"""The cost of one slice. One unit is roughly a microsecond."""
+"""The cost of the longest slice. One unit is roughly a microsecond."""
+SHORT: Final = 250
+"""The cost of a slice on a loop that has little else to do. A call that arrives waits for about two slices."""
 CHECK: Final = 2
 """The cost of inspecting an item."""
 UPDATE: Final = 8
@@ -28,20 +32,26 @@ TASK: Final = 50
 TASKS_PER_SLICE: Final = BUDGET // TASK
 
 
-def run_slice(job: Job) -> bool:
+def run_slice(job: Job, budget: int = BUDGET) -> bool:
     """Run one slice of a job; return whether the job has finished."""
     spent = 0
     for cost in job:
         spent += cost
-        if spent >= BUDGET:
+        if spent >= budget:
             return False
     return True
 
 
 async def run_to_end(job: Job) -> None:
-    """Run a job, one slice per loop iteration."""
-    while not run_slice(job):  # noqa: ASYNC110
+    """Run a job, one slice per loop iteration.
+
+    A slice grows to half the time of the loop's other work, so that a busy loop does not starve the job.
+    """
+    budget = SHORT
+    while not run_slice(job, budget):
+        paused = monotonic()
         await asyncio.sleep(0)
+        budget = min(max(SHORT, int((monotonic() - paused) * 1e6 / 2)), BUDGET)
 
 
 def consume(snapshot: list[T]) -> Iterator[T]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import socket
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, MemberJoined, MemberLeft, MemberLost, View
@@ -12,6 +14,7 @@ from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
 from ...security.audit import audit
 from ...security.channels import WATCHDOG
+from ..flow.slices import TASKS_PER_SLICE, run_to_end
 from ..reports.stalls import StallServer
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
@@ -37,6 +40,9 @@ class ClusterEvents:
 
         self._parts = parts
         self._on_view, self._on_event, self._on_failure = on_view, on_event, on_failure
+        self._is_fencing = False
+        self._deferred: deque[Callable[[], object]] = deque()
+        """What the membership has decided since a fence that is still running."""
         options, config = parts.options, parts.config
         self.membership = Membership(
             trust=options.trust,
@@ -76,7 +82,13 @@ class ClusterEvents:
     def from_thread(self, function: Callable[..., object], *args: Any) -> None:
         """Call `function` on the application's event loop, unless that loop is closed."""
         with contextlib.suppress(RuntimeError):
-            self._parts.host.loop.call_soon_threadsafe(function, *args)
+            self._parts.host.loop.call_soon_threadsafe(self._apply, partial(function, *args))
+
+    def _apply(self, decision: Callable[[], object]) -> None:
+        if self._is_fencing:
+            self._deferred.append(decision)
+        else:
+            decision()
 
     def _publish(self, event: Event) -> None:
         if isinstance(event, MemberJoined | MemberLeft | MemberLost):
@@ -120,7 +132,29 @@ class ClusterEvents:
         parts.shared.view_changed(view)
 
     def _fence(self, me: Member) -> None:
-        """End this run of the node: its activations stop, and their pending effects are dropped."""
+        """End this run of the node: its activations stop, and their pending effects are dropped.
+
+        With many activations this takes several slices. Meanwhile the gate stays shut, and later decisions wait.
+        """
+        host = self._parts.host
+        if host.ended is not None or host.count() <= TASKS_PER_SLICE:
+            self._finish_fence(me)
+        else:
+            self._is_fencing = True
+            host.background(self._fence_in_slices(me))
+
+    async def _fence_in_slices(self, me: Member) -> None:
+        try:
+            await run_to_end(self._parts.host.fence_keyed())
+            self._finish_fence(me)
+        except Exception as error:  # the gate would stay shut forever
+            self._on_failure(error)
+        finally:  # also if the node stops: a deferred connection must be closed
+            self._is_fencing = False
+            while self._deferred and not self._is_fencing:
+                self._deferred.popleft()()
+
+    def _finish_fence(self, me: Member) -> None:
         parts = self._parts
         if parts.host.ended is not None:
             return

@@ -484,6 +484,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             NodeStopped: If this node is not running.
         """
         self._require_running("stop")
+        await self._host.stops.wait()
+        self._require_running("stop")
         await self._spawner.stop(ref)
 
     async def locate(self, ref: object) -> Member:

@@ -7,7 +7,9 @@ import contextlib
 import itertools
 from collections.abc import Generator, Iterator
 
+from ..activation.cell import Cell
 from ..activation.host import Host
+from ..flow.slices import CHECK, Job
 
 FIRST_REPORT = 0.25
 """Seconds before the first report. Most nodes have left by then."""
@@ -23,7 +25,15 @@ def reporting_pending_work(host: Host, seconds: float, *, is_interrupted: bool) 
     def report() -> None:
         nonlocal timer
         timer = host.loop.call_later(REPORT_EVERY, report)
-        running = list(itertools.islice(_running(host), NAMES_MAX))
+        host.run_in_slices(find_and_log())
+
+    def find_and_log() -> Job:
+        running: list[str] = []
+        for cell in host.walk():
+            running += itertools.islice(_running(cell), NAMES_MAX - len(running))
+            if len(running) == NAMES_MAX:
+                break
+            yield CHECK
         log = host.log.warning if is_interrupted and running else host.log.info
         log(
             "node is leaving; a second Ctrl-C ends it at once",
@@ -38,11 +48,10 @@ def reporting_pending_work(host: Host, seconds: float, *, is_interrupted: bool) 
         timer.cancel()
 
 
-def _running(host: Host) -> Iterator[str]:
-    for cell in host.cells():
-        if cell.current is not None:
-            yield f"{cell.name}.{cell.current[0].name}"
-        elif cell.side:
-            yield from (f"{cell.name}.{envelope[0].name}" for envelope, *_ in cell.side.values())
-        elif cell.task is not None:
-            yield f"{cell.name} to stop"
+def _running(cell: Cell) -> Iterator[str]:
+    if cell.current is not None:
+        yield f"{cell.name}.{cell.current[0].name}"
+    elif cell.side:
+        yield from (f"{cell.name}.{envelope[0].name}" for envelope, *_ in cell.side.values())
+    elif cell.task is not None:
+        yield f"{cell.name} to stop"

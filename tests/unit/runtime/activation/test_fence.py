@@ -8,6 +8,7 @@ from typing import Any
 
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Local, Node, Unreachable, props, submit, tell
 from ringcast.actors.verbs import watching
+from ringcast.discovery.lease_gate import boot_time
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually, gates, raised
 
@@ -124,3 +125,32 @@ async def test_fencing_drops_buffered_replies_and_keeps_other_messages(there: Pl
         assert isinstance(error, Unreachable)
         assert error.certainty is MAYBE_EXECUTED
     assert there.owner.stats()["effects_suppressed"] == 1
+
+
+async def test_many_actors_are_fenced_in_slices_behind_a_shut_gate(place: Place) -> None:
+    owner, many = place.owner, 100
+    guests = [place.node.ref(Guest, key) for key in range(many)]
+    await asyncio.gather(*(guest.note("before") for guest in guests))
+    running = [submit(guests[0].block, "first"), submit(guests[-1].block, "last")]
+    await gates.entered("first")
+    await gates.entered("last")
+    old, decided = owner._host.cells(), asyncio.Future[bool]()
+    gates.seen.clear()
+    fence(owner)
+    owner._parts.gate.grant(boot_time() + 60)  # the next incarnation's lease
+    owner._cluster_events.from_thread(lambda: decided.set_result(any(cell.is_registered for cell in old)))
+    gates.let_go("last")  # this turn ends before its cell's slice
+    meanwhile, counts = submit(owner.ref(Guest, many - 2).note, "meanwhile"), set[int]()
+    while count := sum(cell.is_registered for cell in old):
+        assert not owner._parts.gate.is_open
+        counts.add(count)
+        await asyncio.sleep(0)
+    assert len(counts) > 3
+    assert not await decided, "later decisions of the membership wait for the fence"
+    for call in running:
+        error = await raised(call)
+        assert isinstance(error, Unreachable)
+        assert error.certainty is MAYBE_EXECUTED
+    await eventually(lambda: gates.seen == ["stopped: lost"] * many)
+    owner._membership.reshare()
+    assert await meanwhile == 1

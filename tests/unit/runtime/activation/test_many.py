@@ -135,3 +135,23 @@ async def test_an_idle_actor_is_freed_without_the_garbage_collector(here: Place)
         assert actor() is None
     finally:
         gc.enable()
+
+
+async def test_actors_that_are_stopped_at_once_end_a_few_at_a_time(here: Place) -> None:
+    refs = [here.node.ref(Polite, key) for key in range(100)]
+    for ref in refs:
+        await ref.ping()
+    stopping, counts = asyncio.gather(*map(here.node.stop, refs)), set[int]()
+    while not stopping.done():
+        counts.add(len(gates.seen))
+        await asyncio.sleep(0)
+    await stopping
+    assert gates.seen == list(range(100))
+    assert len(counts) > 5
+
+
+async def test_calls_to_local_actors_leave_no_routes(here: Place) -> None:
+    before = len(here.node._router.routes)
+    for key in range(10):
+        await here.node.ref(Item, key).ping()
+    assert len(here.node._router.routes) == before

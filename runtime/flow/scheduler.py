@@ -1,0 +1,73 @@
+"""Runs a node's jobs (see `slices`) so that all of them together take one slice per loop iteration."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from .slices import SHORT, Job, run_slice, run_to_end
+
+
+class Scheduler:
+    """Takes turns among the unfinished jobs of one node."""
+
+    def __init__(self, start: Callable[[Coroutine[Any, Any, None]], object], fail: Callable[[Exception], None]) -> None:
+        """Take the function that starts a background task, and the one that handles an error in a later slice."""
+        self._start, self._fail = start, fail
+        self._jobs: deque[Job] = deque()
+
+    def run(self, job: Job) -> None:
+        """Run a job. Its first slice runs now, unless other jobs are unfinished."""
+        if self._jobs or not run_slice(job, SHORT):
+            self._jobs.append(job)
+            if len(self._jobs) == 1:
+                self._start(run_to_end(self._take_turns()))
+
+    def _take_turns(self) -> Job:
+        jobs = self._jobs
+        while True:
+            spent = 0
+            try:
+                while spent < SHORT:
+                    spent += next(jobs[0])
+            except StopIteration:
+                jobs.popleft()
+            except Exception as error:
+                self._fail(error)
+                jobs.popleft()
+            else:
+                jobs.rotate(-1)
+            if not jobs:
+                return
+            yield spent
+
+
+class Throttle:
+    """Lets a limited number of tasks pass per loop iteration, in order of arrival."""
+
+    def __init__(self, limit: int) -> None:
+        """Allow `limit` tasks per iteration."""
+        self._limit = limit
+        self._passed = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    async def wait(self) -> None:
+        """Return at once if this iteration has room, otherwise in a later one."""
+        loop = asyncio.get_running_loop()
+        if not self._passed:
+            loop.call_soon(self._next_iteration)
+        if self._passed < self._limit:
+            self._passed += 1
+        else:
+            self._waiting.append(waiter := loop.create_future())
+            await waiter
+
+    def _next_iteration(self) -> None:
+        self._passed = min(self._limit, len(self._waiting))
+        for _ in range(self._passed):
+            if not (waiter := self._waiting.popleft()).done():
+                waiter.set_result(None)
+        if self._passed:
+            asyncio.get_running_loop().call_soon(self._next_iteration)
