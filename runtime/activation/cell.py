@@ -33,7 +33,7 @@ from ..flow.in_flight import LIGHT, Account, Weighed
 from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
 from .envelope import Envelope, key_of
-from .handler_tasks import CHECK_EVERY, index_if_many, tasks_to_end
+from .handler_tasks import tasks_to_end
 from .mailbox import Mailbox, uncharge
 from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
@@ -69,10 +69,12 @@ class Cell(Mailbox):
     Attributes:
         transaction: The running turn of a durable actor; None for other actors.
         is_saving: Whether the running turn is being saved, and can no longer be cancelled.
+        page: Its page in `Kind.pages`, set by the host.
     """
 
     transaction: Transaction | None = None
     is_saving: bool = False
+    page: list[Cell]
 
     __slots__ = (
         "__weakref__",
@@ -88,6 +90,7 @@ class Cell(Mailbox):
         "last_used",
         "not_before",
         "number",
+        "page",
         "partition",
         "pause",
         "remembered",
@@ -328,7 +331,6 @@ class Cell(Mailbox):
             if self.children is not None:
                 self.children.reopen()  # the children were kept across the restart
             if not self.kind.can_start_inline:
-                self.host.note_on_start()
                 await self._run_on_start(self.actor)
             if isinstance(self.actor, Supervisor):
                 await self.host.lifecycle.declare(self, self.actor)
@@ -580,8 +582,6 @@ class Cell(Mailbox):
         """Run a side turn in its own task. It blocks exclusive turns unless it is a stream."""
         if self.side is None:
             self.side = SideTurns()
-        elif len(self.side) == CHECK_EVERY:
-            index_if_many(self.host)
         self.number = turn = self.number + 1
         message = envelope[0]
         holds = not message.streams

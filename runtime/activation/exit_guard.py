@@ -19,6 +19,7 @@ from types import CoroutineType
 from typing import Any
 
 from ...actors.turn import Turn, current_turn, running_turn
+from .handler_tasks import TurnTasks
 
 UNAWAITED = 1.0
 """Seconds after which the exception of a task is logged, unless something has retrieved it."""
@@ -32,7 +33,9 @@ class ExitGuard:
         self._loop = loop
         self._inner = inner = loop.get_task_factory()
         self._users = 0
-        self._factory = _guarding(inner)
+        turn_tasks = TurnTasks()
+        self._factory = _guarding(inner, turn_tasks)
+        vars(self._factory)["turn_tasks"] = turn_tasks
         vars(self._factory)["exit_guard"] = self
 
     @classmethod
@@ -53,18 +56,21 @@ class ExitGuard:
             self._loop.set_task_factory(self._inner)
 
 
-def _guarding(inner: Any) -> Callable[..., Any]:
+def _guarding(inner: Any, turn_tasks: TurnTasks) -> Callable[..., Any]:
     """Return a task factory. Every task pays for the call, and a function is the cheapest callable."""
 
     def create_task(loop: asyncio.AbstractEventLoop, coro: Any, /, context: Any = None, **options: Any) -> Any:
         turn = running_turn() if context is None else context.get(current_turn)
+        if turn is None and inner is None and not options:
+            return asyncio.Task(coro, loop=loop, context=context)
         if turn is not None and type(coro) is CoroutineType:
             coro = _GuardedCoroutine(coro, turn)
-        if inner is None and not options:
-            return asyncio.Task(coro, loop=loop, context=context)
         if context is not None:
             options["context"] = context
-        return asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
+        task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
+        if turn is not None:
+            turn_tasks.add(turn[0].host, task)
+        return task
 
     return create_task if inner is None else _FactoryProxy(create_task, inner)
 

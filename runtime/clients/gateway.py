@@ -274,6 +274,8 @@ class Gateway:
 
     def route_used(self, route: Route) -> None:
         """Mark a route as used, and evict the least recently used one above `ROUTES_MAX`."""
+        if route.link is None and route.node is None:
+            return  # see `Routes.to`
         routes = self._routes
         routes.pop(route, None)
         routes[route] = None

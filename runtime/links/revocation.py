@@ -86,7 +86,7 @@ def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: s
 
 def review_peer_calls(host: Host, guard: Guard, cluster: str) -> Iterator[bool]:
     """Run one `Review` round over the calls that other nodes have sent here, including those for clients."""
-    for cell in host.cells():
+    for cell in host.walk():
         for envelope in _envelopes(cell):
             message, _, _, sink, first_number, *_ = envelope
             for asker, number in sink.waiting() if isinstance(sink, Remembered) else [(sink, first_number)]:

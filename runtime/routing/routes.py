@@ -107,8 +107,8 @@ class Routes:
         self._lease_watch = lease_watch
         self._calls = calls
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
-        self._links: dict[Link, None] = {}
-        """The links that may have routes. Only such routes queue messages, so a new view skips the local ones."""
+        self._queueing: dict[Route, None] = {}
+        """The routes that have queued a message since the last view. No other route has any."""
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
         self.has_registry = False
         """Whether spawned actors can be looked up. False on a client, whose gateway does the lookup."""
@@ -125,19 +125,33 @@ class Routes:
     def to(self, type_name: str, key: Any, node: str | None) -> Route:
         """Return the route to an actor's current owner. `node` is the location hint of a spawned actor.
 
+        A new route to a local keyed actor is not stored: it has no credit and no queue that callers must share.
+
         Raises:
             Unreachable: If no member hosts the actor; certainty NOT_SENT.
         """
         # The hint is part of the key, so that a client's false hint cannot redirect other callers.
         route = self._routes.get((type_name, key, node))
         if route is None:
-            route = self._routes[type_name, key, node] = Route(self.host.kinds.named(type_name), key, node)
-            if node is not None:
-                self._spawned.setdefault((type_name, key), []).append(route)
-            if self._idle_timer is None:
-                self._idle_timer = self.loop.call_later(IDLE, self._drop_idle)
+            kinds = self.host.kinds
+            route = Route(kinds.named(type_name), key, node)
+            if node is None and kinds.owner_or_none(route.kind, key) == self._node_id:
+                route.version = self.version
+                return route
+            self._stored(route)
         self._resolve(route)
         return route
+
+    def _stored(self, route: Route) -> Route:
+        """Return the table's route to the same actor, which becomes `route` if there is none."""
+        name = route.kind.name, route.key, route.node
+        if name not in self._routes:
+            self._routes[name] = route
+            if route.node is not None:
+                self._spawned.setdefault(name[:2], []).append(route)
+            if self._idle_timer is None:
+                self._idle_timer = self.loop.call_later(IDLE, self._drop_idle)
+        return self._routes[name]
 
     def _resolve(self, route: Route) -> None:
         """Resolve a stale route to the actor's current owner."""
@@ -158,7 +172,7 @@ class Routes:
             route.held = 0
             route.ask_load = route.tell_load = None
             if link is not None:
-                link.routes[route] = self._links[link] = None
+                link.routes[route] = None
                 self._credit(route, wire.WINDOW if link.is_up else 0)
                 if not link.is_up:
                     link.connect_soon()
@@ -212,8 +226,8 @@ class Routes:
         """Invalidate all routes, and immediately resolve those with queued messages."""
         self.invalidate()
         self.view_number = number
-        self._links = {link: None for link in self._links if link.routes}
-        for route in [route for link in self._links for route in link.routes if route.waiting]:
+        self._queueing = {route: None for route in self._queueing if route.waiting}
+        for route in list(self._queueing):
             self._resolve_or_fail(route)
 
     def _resolve_or_fail(self, route: Route) -> None:
@@ -235,13 +249,13 @@ class Routes:
 
     def give_up(self) -> None:
         """Handle a lost lease: fail the messages queued for unconnected peers."""
-        for route in list(self._routes.values()):
+        for route in list(self._queueing):
             if route.waiting and route.link is not None and not route.link.is_up:
                 self._refuse_all(route)
 
     def fenced(self) -> None:
         """Fail the queued messages that turns sent before this node was fenced."""
-        for route in self._routes.values():
+        for route in list(self._queueing):
             if not route.waiting:
                 continue
             nested = [parcel for parcel in route.waiting if parcel.is_nested]
@@ -260,6 +274,7 @@ class Routes:
         """Drop a route unless it is still sending, and return whether it was dropped. Refs then resolve again."""
         if route.waiting or route.held:
             return False
+        self._queueing.pop(route, None)
         name = (route.kind.name, route.key, route.node)
         if self._routes.get(name) is route:
             route.version = -1
@@ -301,6 +316,8 @@ class Routes:
             return
         route.wait(parcel)
         self._flush(route, parcel)
+        if route.waiting:
+            self._queueing[route] = None
 
     def _flush(self, route: Route, latest: Parcel | None = None) -> None:
         """Send a route's queued messages as credit allows, skipping abandoned ones.
@@ -610,7 +627,9 @@ class Routes:
         assert frame is not None
         call.parcel = parcel = Parcel(call.message, call.number, frame, buffers, None)
         parcel.is_again = True
+        call.route = self._stored(call.route)  # the actor may have been local when it was called
         call.route.wait(parcel)
+        self._queueing[call.route] = None
         self._resolve_or_fail(call.route)
         self._flush(call.route)  # resolving flushes only a stale route
 
@@ -680,7 +699,7 @@ class Routes:
         self.invalidate()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        for route in self._routes.values():
+        for route in list(self._queueing):
             waiting, route.waiting = route.waiting, NOTHING
             for parcel in waiting:
                 self._refuse(parcel, NodeStopped(why, certainty=NOT_SENT, actor=route.name, method=parcel.message.name))

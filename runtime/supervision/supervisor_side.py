@@ -29,7 +29,7 @@ from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import RESTARTABLE_REASONS
-from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, Job, consume
+from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, Job
 from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
@@ -410,8 +410,7 @@ class SupervisorSide:
 
     def _review(self, lost: set[tuple[str, Any]]) -> Job:
         locations = self._registry.locations
-        yield self._host.count() // TASK  # copying a long list of cells takes a slice of its own
-        for cell in consume(self._host.cells()):
+        for cell in self._host.walk():
             children = cell.children
             for ref in cast("Iterable[ActorRef]", children or ()):
                 name, key = ref._type_name, ref._key

@@ -44,6 +44,7 @@ class TracingHost(Host):
             return super().make_cell(kind, key)
         cell = TracedDurableCell(self._store(), self, kind, key) if kind.is_durable else TracedCell(self, kind, key)
         kind.cells[key] = cell
+        cell.page = kind.pages.add(cell)
         self.activations += 1
         return cell
 
