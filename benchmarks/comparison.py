@@ -64,7 +64,7 @@ def run_parts(name: str, arguments: list[str]) -> int:
         codes = [subprocess.call([*command, f"--scale={options.scale}", part]) for part in options.parts or known]
         return int(any(codes))
     (part,) = options.parts
-    print(f"\n| {part} | ringcast | peer | ratio | goal |\n| --- | --- | --- | --- | --- |", flush=True)
+    print(f"\n| {part} | result | beside | ratio | goal |\n| --- | --- | --- | --- | --- |", flush=True)
     for row in importlib.import_module(f"{package.__name__}.{part}").measure(options.rounds, options.scale):
         print(row, flush=True)
     return 0
