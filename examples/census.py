@@ -92,7 +92,7 @@ class FileCounter(Actor, idle_after=10.0):
 
 @dataclass
 class Tally:
-    """What a shard keeps."""
+    """A shard's state."""
 
     counts: dict[str, int] = field(default_factory=dict[str, int])
     merges: int = 0
@@ -226,7 +226,7 @@ async def node_processes(n: int, cluster: str, store: str, log: IO[bytes]) -> As
 
 @dataclass
 class Report:
-    """What the census found out; durations are seconds.
+    """The results of the census; durations are seconds.
 
     `found_each_other_after` counts from when all processes had started and began to join, the
     pauses from the kill to the first answer of a key that the killed node owned, `seconds` all

@@ -1,4 +1,4 @@
-"""What ``ringcast plan --add 1`` predicts for two loaded nodes, beside what happens when a third one joins."""
+"""Compares the prediction of ``ringcast plan --add 1`` for two loaded nodes with a real third node."""
 
 from __future__ import annotations
 

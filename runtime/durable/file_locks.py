@@ -153,7 +153,7 @@ def _opened(path: Path, file: Path) -> _SlotFile:
             raise
         if table.is_there():
             return table
-        # It was deleted, by the last node to leave or by hand: the slots of this process go into a new one.
+        # The file was deleted, by the last node to leave or by hand: this process's slots go into a new one.
         new = _files[path] = _SlotFile(path, file)
         for number, (user, is_alive) in table.mine.items():
             new.occupy(number, user, is_alive)

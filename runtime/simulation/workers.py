@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from .world import World
 
 CORES, MEMORY = 2, 8 << 30
-"""Of every simulated machine."""
+"""The cores and bytes of memory of every simulated machine."""
 
 CALL_SECONDS = 1e-4
 """The time of a task that does not sleep."""

@@ -25,7 +25,7 @@ class Roster:
         self.me = me
         self.hellos = {me: hello}
         self.capacities: dict[str, Capacity] = {}
-        """Of the members that take tasks; estimated for those that have not answered yet."""
+        """The capacity of each member that takes tasks; an estimate until the member has answered."""
         self.awaited: set[str] = set()
         """The members that have not answered yet."""
         self._members: dict[str, Member] = {}

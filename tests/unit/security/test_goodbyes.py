@@ -137,7 +137,7 @@ async def a_goodbye_is_answered_and_ends_the_connection() -> None:
     other.connection.close()
 
 
-async def what_follows_a_goodbye_is_thrown_away() -> None:
+async def data_after_a_goodbye_is_discarded() -> None:
     for after in (RECORD, RECORD[:7], b"x", RECORD * 5000, bytes(100_000)):
         other, inside = await conversation()
         await other.say(other.sealed(b"last words"), other.goodbye(), after)
@@ -146,7 +146,7 @@ async def what_follows_a_goodbye_is_thrown_away() -> None:
         other.connection.close()
 
 
-async def who_says_goodbye_and_takes_nothing_is_left() -> None:
+async def a_peer_that_stops_reading_after_its_goodbye_is_dropped() -> None:
     other, inside = await conversation()
     inside.transport.write(bytes(20_000_000))
     await other.say(other.goodbye())
@@ -156,7 +156,7 @@ async def who_says_goodbye_and_takes_nothing_is_left() -> None:
     other.connection.close()
 
 
-async def who_closes_at_once_after_a_goodbye_has_ended_in_order() -> None:
+async def closing_right_after_a_goodbye_is_a_clean_end() -> None:
     """A leaving node closes immediately, so data still in flight to it causes a reset."""
     other, inside = await conversation()
     inside.transport.write(bytes(100_000))
@@ -183,7 +183,7 @@ async def so_is_a_reset() -> None:
     assert isinstance(await inside.ended, ConnectionResetError)
 
 
-async def a_stream_gives_what_has_come_and_then_tells_the_two_apart() -> None:
+async def a_stream_returns_its_data_and_then_tells_eof_from_truncation() -> None:
     loop = asyncio.get_running_loop()
     for is_cut in (True, False):
         one, connection = await a_pair()
@@ -212,12 +212,12 @@ async def a_stream_gives_what_has_come_and_then_tells_the_two_apart() -> None:
 
 SCENARIOS: list[Scenario] = [
     a_goodbye_is_answered_and_ends_the_connection,
-    what_follows_a_goodbye_is_thrown_away,
-    who_says_goodbye_and_takes_nothing_is_left,
-    who_closes_at_once_after_a_goodbye_has_ended_in_order,
+    data_after_a_goodbye_is_discarded,
+    a_peer_that_stops_reading_after_its_goodbye_is_dropped,
+    closing_right_after_a_goodbye_is_a_clean_end,
     an_end_without_a_goodbye_is_an_error,
     so_is_a_reset,
-    a_stream_gives_what_has_come_and_then_tells_the_two_apart,
+    a_stream_returns_its_data_and_then_tells_eof_from_truncation,
 ]
 
 

@@ -123,7 +123,7 @@ def gullible(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 @scenario
-async def both_ends_say_what_they_want_at_once() -> None:
+async def both_ends_can_send_at_once() -> None:
     async with connected(*contexts()) as pair:
         await pair.opened()
         pair.dialler.transport.write(b"from the dialler")
@@ -137,7 +137,7 @@ async def both_ends_say_what_they_want_at_once() -> None:
 
 
 @scenario
-async def what_is_larger_than_a_record_and_than_the_socket_takes_arrives_whole() -> None:
+async def data_larger_than_a_record_and_the_socket_buffer_arrives_whole() -> None:
     async with connected(*contexts()) as pair:
         await pair.opened()
         pair.acceptor.transport.pause_reading()
@@ -154,7 +154,7 @@ async def what_is_larger_than_a_record_and_than_the_socket_takes_arrives_whole()
 
 
 @scenario
-async def a_close_is_heard_once_what_was_written_has_come() -> None:
+async def a_close_arrives_after_the_written_data() -> None:
     async with connected(*contexts()) as pair:
         await pair.opened()
         pair.dialler.transport.write(b"last words")
@@ -228,13 +228,13 @@ async def refused_after(sent: bytes) -> None:
 
 
 @scenario
-async def what_is_no_tls_ends_it() -> None:
+async def non_tls_data_ends_the_connection() -> None:
     for sent in (b"GET / HTTP/1.1\r\n\r\n", b"\0" * 100, b"\x16\x03\x01\xff\xff" + b"x" * 70_000):
         await refused_after(sent)
 
 
 @scenario
-async def who_does_not_close_after_a_refusal_is_closed_on() -> None:
+async def a_refused_peer_that_stays_is_disconnected() -> None:
     loop = asyncio.get_running_loop()
     one, other = socket.socketpair()
     one.setblocking(False)
@@ -253,7 +253,7 @@ async def who_does_not_close_after_a_refusal_is_closed_on() -> None:
 
 
 @scenario
-async def a_connection_that_ends_in_the_handshake_says_what_it_may_be() -> None:
+async def an_end_during_the_handshake_names_possible_causes() -> None:
     loop = asyncio.get_running_loop()
     one, other = socket.socketpair()
     other.setblocking(False)

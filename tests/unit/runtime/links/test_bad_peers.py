@@ -191,7 +191,7 @@ async def test_frames_without_a_meaning_cost_the_connection_and_no_more(there: P
     assert there.owner.ready
 
 
-async def test_what_is_too_large_is_refused_and_the_link_continues() -> None:
+async def test_an_oversized_message_is_refused_and_the_link_continues() -> None:
     async with a_place(REMOTE, max_message_bytes=1 << 20) as place:
         echo = place.node.ref(Echo, "e")
         running = submit(echo.wait, "gate")
