@@ -7,7 +7,11 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from .jobs import FILE_BYTES
 from .kept import Kept
+
+SNAPSHOT_BYTES, SNAPSHOTS_MAX = 1 << 20, 32
+"""The size below which a writable array is compared with its earlier content, and how many arrays are remembered."""
 
 
 class ArraySharing:
@@ -17,6 +21,8 @@ class ArraySharing:
         """Pass each array of at least `shared_bytes` to `put` once. Arrays are recognized by identity."""
         self._shared_bytes, self._put = shared_bytes, put
         self._kept: dict[int, tuple[weakref.ref[Any], Kept[Any]]] = {}
+        self._snapshots: dict[int, tuple[object, Kept[Any] | None]] = {}
+        """The content of recent writable arrays by their ids, each with its stored copy once it has come again."""
 
     def reduce(self, value: Any) -> Any:
         """Return the reduction of an array, and None for a value that is pickled as usual."""
@@ -28,6 +34,8 @@ class ArraySharing:
 
     def _reduce_array(self, value: Any) -> Any:
         if value.nbytes < self._shared_bytes:
+            if (stored := self._stored_if_repeated(value)) is not None:
+                return _copy, (stored,)
             return value.__reduce_ex__(4)  # this protocol copies the data into the pickle
         if self._put is None:
             return None
@@ -36,9 +44,23 @@ class ArraySharing:
             kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(value)
         return _same, (kept[key][1],)
 
+    def _stored_if_repeated(self, array: Any) -> Kept[Any] | None:
+        """Store a writable array that comes again unchanged, as comparing it costs far less than sending it."""
+        is_plain = array.__class__ is sys.modules["numpy"].ndarray and not array.dtype.hasobject
+        if self._put is None or not is_plain or not FILE_BYTES <= array.nbytes < SNAPSHOT_BYTES:
+            return None
+        snapshots, content = self._snapshots, (array.dtype, array.shape, array.strides, array.tobytes("A"))
+        before, stored = snapshots.pop(id(array), (None, None))
+        stored = (stored or self._put(array)) if content == before else None
+        if len(snapshots) >= SNAPSHOTS_MAX:
+            del snapshots[next(iter(snapshots))]
+        snapshots[id(array)] = content, stored
+        return stored
+
     def release(self) -> None:
         """Release the shared copies, once the tasks that use them have ended."""
         self._kept.clear()
+        self._snapshots.clear()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Keep the limit, because arguments are packed again for a node that lacks a module."""
@@ -51,6 +73,10 @@ def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = 
         array.__setstate__(state)
     array.flags.writeable = False
     return array
+
+
+def _copy(array: Any) -> object:
+    return array.copy("K")
 
 
 def _same(value: object) -> object:

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringcast.errors import RingcastError
 
+from .arrays import ArraySharing
 from .backlog import Chunk
 from .dispatcher import Argument
 from .execution import Order, Refusal, Refused
@@ -49,6 +50,8 @@ class Orders:
             payload = pickle.dumps((None, args, kwargs), 5)
             return Span(cached[0], sink, 0, [payload], PAYLOAD_BYTES + len(payload))
         payload, size, holds, prefers = self.argument((None if parts else fn, args, kwargs))
+        if prefers == self._packer.node and args and type(args[0]) is ArraySharing:
+            prefers = None  # joblib's arrays are stored here for all nodes, which must not wait for their turn
         return Span(cached[0], sink, 0, [payload], size, holds, prefers)
 
     def job(self, fn: Any, options: TaskOptions) -> Job:
