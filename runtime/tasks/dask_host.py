@@ -217,7 +217,7 @@ class DaskHost:
     ) -> AsyncIterator[tuple[str, Callable[[], Awaitable[object]]]]:
         """Run a Dask server. The block is given its address, and a function that waits for its end."""
         me, packer = self._roster.me, self._packer
-        worker = await self._pool.acquire(1, 1)
+        worker = await self._pool.acquire(1, 1, is_for_dask=True)
         if not isinstance(worker, ProcessWorker):
             raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")
         with contextlib.ExitStack() as stack:

@@ -29,6 +29,7 @@ from .submitter import Submitter
 from .transfers import Transfers
 
 if TYPE_CHECKING:
+    from ...discovery.member import View
     from ..activation.host import Host
     from ..codec.codec import Codec
     from ..routing.node_calls import NodeCalls
@@ -43,7 +44,7 @@ class Engine:
     def __init__(
         self, host: Host, calls: NodeCalls, codec: Codec, hello: Hello, task_bytes: int, data_dir: str | None
     ) -> None:
-        """Create the parts; `roster` then needs a view. `codec` must not use pickle."""
+        """Create the parts; `install` must be called next. `codec` must not use pickle."""
         self._me = me = host.node_id
         self._pool = pool = WorkerPool(me, data_dir)
         self._packer = packer = Packer(me, pool.files, host.kinds.ref_by_name)
@@ -55,6 +56,11 @@ class Engine:
         self.runner = Runner(*shared, pool)
         self.dask = DaskHost(host, channels, self.roster, packer, pool, self.reserve)
         notify_after_fork(self)
+
+    def install(self, view: View) -> None:
+        """Follow a view."""
+        self._pool.lineage = view.lineage
+        self.roster.install(view)
 
     async def fetch(self, handle: str) -> Any:
         """Return a copy of a kept value."""

@@ -121,7 +121,7 @@ class Job:
         """Update the estimates. The time rises at once and falls gradually, as a chunk that is too long costs more."""
         self.finished += count
         self.seconds = max(seconds / max(count, 1), (self.seconds or 0.0) / 4, 1e-9)
-        self.task_bytes = max(task_bytes, PAYLOAD_BYTES)
+        self.task_bytes = max(task_bytes, PAYLOAD_BYTES if count else self.task_bytes)
 
     def chunk_size(self, most: int = CHUNK_BYTES) -> int:
         """Return the next chunk's size: at most `most`, except for `least` or a millisecond's work."""

@@ -84,7 +84,7 @@ class Packer:
         if file_bytes and type(value) in NUMBERS:
             return Packed(value, PAYLOAD_BYTES)
         if file_bytes and type(value) is str and len(value) <= _TEXT_MAX:
-            return Packed(value, PAYLOAD_BYTES + len(value))
+            return Packed(value, PAYLOAD_BYTES + (len(value) if value.isascii() else sys.getsizeof(value)))
         if _is_flat(value) and len(body := pickle.dumps(value, 5)) < file_bytes:
             return Packed(body, PAYLOAD_BYTES + len(body))
         output = _Output()

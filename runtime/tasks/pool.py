@@ -1,6 +1,7 @@
-"""`WorkerPool`: a node's worker processes, their fork server, and the folders that they share.
+"""`WorkerPool`: a node's worker processes, their fork servers, and the folders that they share.
 
-A simulation substitutes it as a whole.
+A worker inherits the hash seed of its fork server, so there is a server for each seed in use. A simulation substitutes
+the pool as a whole.
 """
 
 from __future__ import annotations
@@ -47,10 +48,12 @@ class WorkerPool:
     def __init__(self, node: str, data_dir: str | None) -> None:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node, self._data_dir = node, data_dir
+        self.lineage = ""
+        """That of the current view. It is random and equal on all members, so it serves as the hash seed."""
         self._folders: list[str] = []
-        self.files = Files(self._folders, self._serving)
+        self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.lineage)))
         self._lock = threading.Lock()
-        self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+        self._servers: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
         self._workers: set[ProcessWorker] = set()
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
         self._is_stopped = False
@@ -60,20 +63,25 @@ class WorkerPool:
         """A private folder that is removed when the node ends. It exists from the first `acquire`."""
         return self._folders[-1]
 
-    async def acquire(self, slots: int, most: int) -> Worker:
+    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False) -> Worker:
         """Return a worker for tasks of `slots` cores, keeping about `most` processes.
+
+        Dask's workers have a constant hash seed, as they have without ringcast: Dask groups by `hash`, and a
+        computation can outlast a lineage.
 
         Raises:
             OSError: If no process can be started.
         """
+        seed = _hash_seed("ringcast" if is_for_dask else self.lineage)
         for worker in reversed(self._idle):
-            if worker.slots == slots:
+            if worker.slots == slots and worker.seed == seed:
                 self._idle.pop(worker).cancel()
                 return worker
         if self._idle and len(self._workers) >= most:
             self._retire(next(iter(self._idle)))
-        worker = ProcessWorker(self._serving(), self.disk_folder, slots)
+        worker = ProcessWorker(self._serving(seed), self.disk_folder, slots, seed)
         self._workers.add(worker)
+        self._end_unused_servers()
         worker.ended.add_done_callback(lambda _: self._on_ended(worker))
         environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
         try:
@@ -103,8 +111,7 @@ class WorkerPool:
             await asyncio.wait(exits, timeout=EXIT_SECONDS)
         for worker in list(self._workers):
             worker.forget("was stopped")
-        if self._server is not None:
-            process, connection = self._server
+        for process, connection in self._servers.values():
             with connection, contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
             while process.poll() is None:  # noqa: ASYNC110 (no thread can be started while the interpreter exits)
@@ -124,18 +131,27 @@ class WorkerPool:
         else:  # a process that escaped the worker's group may keep the socket open
             asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.close)
 
-    def _serving(self) -> socket.socket:
-        """Return the connection to the fork server, starting it if need be. May be called from any thread."""
+    def _end_unused_servers(self) -> None:
+        """Kill the servers of former seeds. One that ended in the usual way would remove the node's files."""
+        used = {_hash_seed(self.lineage), *(worker.seed for worker in self._workers)}
+        with self._lock:
+            for process, connection in map(self._servers.pop, self._servers.keys() - used):
+                process.kill()
+                process.wait()
+                connection.close()
+
+    def _serving(self, seed: int) -> socket.socket:
+        """Return the connection to a fork server, starting it if need be. May be called from any thread."""
         with self._lock:
             if self._is_stopped:
                 raise ChildProcessError(f"node {self._node} has stopped")
             if not self._folders:
                 self._make_folders()
-            if self._server is None or self._server[0].poll() is not None:
-                if self._server is not None:
-                    self._server[1].close()
-                self._server = self._start_server()
-            return self._server[1]
+            if seed in self._servers and self._servers[seed][0].poll() is not None:
+                self._servers.pop(seed)[1].close()
+            if seed not in self._servers:
+                self._servers[seed] = self._start_server(seed)
+            return self._servers[seed][1]
 
     def _make_folders(self) -> None:
         for parent in (MEMORY_FOLDER, self._data_dir):
@@ -144,7 +160,7 @@ class WorkerPool:
         if not self._folders:
             raise PermissionError("tasks need a writable folder: set TMPDIR, or give the node a data_dir")
 
-    def _start_server(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    def _start_server(self, seed: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
         ours, theirs = socket.socketpair()
         program = (
             f"import sys; sys.path[:] = sys.argv[1:]; from {__package__}.forkserver import main; "
@@ -155,7 +171,7 @@ class WorkerPool:
             process = subprocess.Popen(
                 [sys.executable, "-c", program, *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
-                env={**os.environ, "PYTHONHASHSEED": _hash_seed()},
+                env={**os.environ, "PYTHONHASHSEED": str(seed)},
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,  # Ctrl-C and signals to the node's group must leave it to clean up
             )
@@ -163,9 +179,6 @@ class WorkerPool:
         return process, ours
 
 
-def _hash_seed() -> str:
-    """Return the workers' PYTHONHASHSEED. Dask groups by `hash`, which must therefore agree between nodes.
-
-    The node's own value is not used, because Dask sets that variable in whichever process calls it.
-    """
-    return str(zlib.crc32(os.fsencode(os.environ.get("RINGCAST_TASK_HASH_SEED") or "ringcast")))
+def _hash_seed(default: str) -> int:
+    """Return a PYTHONHASHSEED. The node's own is not used, because Dask sets it in whichever process calls Dask."""
+    return zlib.crc32(os.fsencode(os.environ.get("RINGCAST_TASK_HASH_SEED") or default))

@@ -13,8 +13,9 @@ import sys
 import tempfile
 from typing import Any
 
-from .execution import Death, Event, Order
+from .execution import Death, Event, Order, Report
 from .forkserver import kill_group
+from .jobs import PAYLOAD_BYTES
 from .worker_main import INTERRUPT, INTERRUPTED, LENGTH_BYTES, RUNNING, SHARED_BYTES, Setup, framed
 
 
@@ -22,12 +23,13 @@ class ProcessWorker:
     """A `Worker` in a process of its own.
 
     Attributes:
+        seed: The hash seed of the process.
         ended: Completes with a description of how the process ended.
     """
 
-    def __init__(self, server: socket.socket, folder: str, slots: int) -> None:
+    def __init__(self, server: socket.socket, folder: str, slots: int, seed: int) -> None:
         """Ask the fork server for a process. `connect` must be awaited next."""
-        self.slots = slots
+        self.slots, self.seed = slots, seed
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[str] = self._loop.create_future()
         self._pid = 0
@@ -108,11 +110,14 @@ class ProcessWorker:
     async def _receive(self) -> Any:
         try:
             length = int.from_bytes(await self._reader.readexactly(LENGTH_BYTES))
-            return pickle.loads(await self._reader.readexactly(length))
+            event = pickle.loads(await self._reader.readexactly(length))
         except (EOFError, OSError):
             await asyncio.wait([self.ended], timeout=1.0)
             self.kill()  # in case a task has only closed the socket
             return Death(await asyncio.shield(self.ended))
+        if isinstance(event, Report):  # workers count a fixed size for a number, but an int can have any length
+            return event._replace(size=max(event.size, length + PAYLOAD_BYTES * len(event.results)))
+        return event
 
     def _on_exit(self) -> None:
         try:

@@ -158,7 +158,12 @@ class Runner:
                 run.by_value = self._plain.lacks
                 run.order = self._plain.decode_order(run.order, is_for_loop=not slots)
             await self._fetch(run)
-            worker = await self._pool.acquire(slots, self.slots.total.slots) if slots else LoopWorker(self._packer)
+            worker: Worker
+            if slots:
+                is_for_dask = run.order.name.startswith("dask.")
+                worker = await self._pool.acquire(slots, self.slots.total.slots, is_for_dask=is_for_dask)
+            else:
+                worker = LoopWorker(self._packer)
             is_usable = False
             try:
                 is_usable = await self._follow(run, worker)

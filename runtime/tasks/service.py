@@ -117,7 +117,7 @@ class TaskService:
     def view_changed(self, view: View) -> None:
         """Follow a new view."""
         if self._engine is not None:
-            self._engine.roster.install(view)
+            self._engine.install(view)
 
     async def leave(self, seconds: float, actors: Awaitable[object]) -> None:
         """Wait for `actors` to drain, and let running tasks finish within `seconds`."""
@@ -143,7 +143,7 @@ class TaskService:
             assert host.kinds.view is not None, "only members use tasks"
             codec = self._make_codec()
             self._engine = Engine(host, self._calls, codec, self._hello, self._config.task_bytes, self._data_dir)
-            self._engine.roster.install(host.kinds.view)
+            self._engine.install(host.kinds.view)
             if host.is_leaving:
                 self._engine.runner.leave()
         return self._engine

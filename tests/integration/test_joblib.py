@@ -73,7 +73,7 @@ def test_large_arrays_are_stored_once_a_call_and_small_ones_are_writable(
         for value in (1, 2):
             large[0] = value
             assert parallel(look({"deep": [large, small]}) for _ in range(9)) == [[(value, False), (1, True)]] * 9
-            assert put.call_count == value
+            assert [call.args[0].size for call in put.call_args_list] == [large.size, small.size] * value
     assert Parallel(max_nbytes=None)([look({"deep": [large]})]) == [[(2, True)]]
     assert Parallel()(delayed(numpy.max)(numpy.full(1 << 17, n)) for n in range(20)) == list(range(20))
     assert all(result.flags.writeable for result in on_both_nodes(tmp_path, numpy.negative, large))
@@ -162,3 +162,4 @@ def test_dask_collections_give_what_the_synchronous_scheduler_gives(pool: Execut
         assert sorted(words.compute()) == sorted(words.compute(scheduler="sync"))
         assert graph.compute() == graph.compute(scheduler="sync")
         assert groups.compute().equals(groups.compute(scheduler="sync"))
+        assert dask.delayed(hash)("key").compute() != pool.submit(hash, "key").result(), "Dask has a seed of its own"

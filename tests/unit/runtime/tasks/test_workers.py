@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import io
+import itertools
 import json
 import os
 import signal
@@ -12,6 +13,7 @@ import sys
 import threading
 import types
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import BrokenExecutor
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
@@ -295,3 +297,35 @@ async def test_progress_is_a_bar_on_a_terminal(node: Node, monkeypatch: pytest.M
     await asyncio.gather(node.map(work.add, range(3), progress="[/a]"), node.map(work.add, range(5), progress="b"))
     assert all(part in terminal.getvalue() for part in ("[/a]", "3/3", "5/5"))
     assert sys.stderr is terminal
+
+
+@pytest.mark.parametrize("value", [1 << 8000, "λ" * 1000, "x" * 1000 + "🙂"], ids=["int", "greek", "emoji"])
+async def test_unread_results_count_with_their_real_size(
+    node: Node, value: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node._task_dispatcher(), "task_bytes", 40 * sys.getsizeof(value))
+    async with node.tasks(on=Local()).map(work.echo, itertools.repeat(value)) as results:
+        await until(lambda: results._run.is_held)
+        assert results._run.done <= 90  # the limit, and at most as much that was already under way
+
+
+async def test_the_loop_runs_functions_in_the_executor_which_outlives_a_lost_worker(node: Node) -> None:
+    in_executor = partial(asyncio.get_running_loop().run_in_executor, node.tasks(retries=0).executor())
+    with pytest.raises(BrokenExecutor, match="exit code 7"):
+        await in_executor(os._exit, 7)
+    assert await in_executor(work.add, 1) == 2
+
+
+async def test_workers_share_the_hash_seed_of_their_lineage(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    near, workers = node.tasks(on=Local()), node._parts.tasks._started()._pool
+    kept = await node.put("text")
+    before = await near.submit(hash, kept)
+    assert await node.tasks(on=FAR).submit(hash, kept) == before
+    assert workers.lineage == node._membership.view.lineage
+    monkeypatch.setattr(workers, "lineage", "after a merge")
+    assert await near.submit(hash, kept) != before
+    await until(lambda: len(workers._workers) == 1)
+    with pytest.raises(WorkerLost):
+        await near.tasks(retries=1).submit(os._exit, 1)  # starting a worker ends the former fork server
+    assert len(workers._servers) == 1
+    assert await kept == "text"
