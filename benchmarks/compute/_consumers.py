@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import sys
 import uuid
 from collections import Counter
@@ -23,13 +24,17 @@ class Echo(Actor):
 
 
 async def member(cluster: str, seed: str, store: str) -> None:
-    """Carry out the lines of the standard input, and print each number that is handled."""
+    """Carry out the lines of the standard input, and print each number that is handled or published."""
     say = partial(print, flush=True)
 
     async def consume(kind: str, name: str) -> None:
         if kind == "queue":
             await node.queue(name, int).serve(partial(say, kind), at_once=AT_ONCE)
             return
+        if kind == "publish":
+            for number in itertools.count(-1, -1):
+                await node.topic(name, int, keep=3600).publish(number)
+                say(kind, number)
         async with node.topic(name, int, keep=3600).subscribe(cursor="all") as inbox:
             async for number in inbox:
                 say(kind, number)
@@ -50,6 +55,8 @@ class Consumers:
         self.node, self._store = node, store
         self.processes: dict[str, asyncio.subprocess.Process] = {}
         self.handled = {"queue": Counter[int](), "topic": Counter[int]()}
+        self.published = Counter[int]()
+        """What other members have published and seen acknowledged."""
         self._readers: dict[str, asyncio.Task[None]] = {}
 
     async def add(self) -> None:
@@ -64,7 +71,7 @@ class Consumers:
         async for line in lines:
             if line.endswith(b"\n"):
                 kind, number = line.decode().split()
-                self.handled[kind][int(number)] += 1
+                (self.published if kind == "publish" else self.handled[kind])[int(number)] += 1
 
     async def kill(self, id: str) -> None:
         process = self.processes.pop(id)
@@ -80,20 +87,22 @@ class Consumers:
         raise AssertionError(f"node {id} owns nothing")
 
     async def survive_kills(self, count: int, values: int) -> dict[str, tuple[int, int]]:
-        """Kill a consumer and then the owner, while 8 tasks write to each of a queue, a topic and a dict.
+        """Kill a publisher, a consumer and the owner in turn, while 8 tasks each write to a queue, a topic and a dict.
 
         Returns:
             For each of the three, how much that was acknowledged is lost, and how many extra runs there were.
         """
-        node, (taker, owner, *_) = self.node, self.processes
+        node, (taker, owner, *_, publisher) = self.node, self.processes
         queue = node.queue(await self.owned_by(owner, partial(node.ref, QueueOwner)), int)
         topic = node.topic(await self.owned_by(owner, lambda name: node.ref(LogOwner, (name, 0))), int, keep=3600)
         table = node.dict("table", int)
         await table.set_many((number, number) for number in range(count, values))
         stored = {"queue": set[int](), "topic": set[int](), "dict": set(range(count, values))}
-        for process in self.processes.values():
+        for id, process in self.processes.items():
             assert process.stdin is not None
-            process.stdin.write(f"queue {queue.name}\ntopic {topic.name}\n".encode())
+            orders = f"publish {topic.name}\n" if id == publisher else f"queue {queue.name}\ntopic {topic.name}\n"
+            process.stdin.write(orders.encode())
+        await _until(lambda: self.published)
 
         async def write(kind: str, call: Callable[[int], Awaitable[None]], numbers: range) -> None:
             for number in numbers:
@@ -103,10 +112,12 @@ class Consumers:
 
         calls: dict[str, Callable[[int], Awaitable[None]]]
         calls = {"queue": queue.put, "topic": topic.publish, "dict": lambda number: table.set(number, number)}
-        for victim, numbers in ((taker, range(count // 2)), (owner, range(count // 2, count))):
+        for third, victim in enumerate((publisher, taker, owner)):
+            numbers = range(count * third // 3, count * (third + 1) // 3)
             writing = asyncio.gather(*(write(*call, numbers[n::8]) for call in calls.items() for n in range(8)))
             await _until(partial(self.handled["queue"].get, numbers[len(numbers) // 4]))
             await self.kill(victim)
+            stored["topic"].update(self.published)
             await writing
             await _until(lambda: all(stored[kind] <= seen.keys() for kind, seen in self.handled.items()))
         found = self.handled | {"dict": Counter([key async for key, value in table.items() if key == value])}

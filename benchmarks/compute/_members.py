@@ -1,4 +1,4 @@
-"""Member processes for the parts `locks`, `plan` and `topics`, each driven through an actor that runs on it."""
+"""Member processes for benchmarks, each driven through an actor that runs on it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ import msgpack as untyped_msgpack
 import uvloop
 from redis.asyncio import Redis
 
-from ringcast import TEMPORARY, Actor, Labels, Node, Seeds, props
+from ringcast import TEMPORARY, Actor, Labels, Node, NodeConfig, Seeds, props
+
+SLICES = 10
+"""Each round is measured in this many turns, because the speed of three processes on two cores drifts within it."""
 
 
 class Probe(Actor):
@@ -28,6 +31,12 @@ class Probe(Actor):
     async def block(self, seconds: float) -> None:
         """Occupy the loop but no core, so that more nodes than cores can be loaded."""
         time.sleep(seconds)  # noqa: ASYNC251
+
+    async def work(self, seconds: float) -> tuple[str, int, float, float]:
+        """Return this actor's key and process id, and the monotonic times at which the call began and ended."""
+        began = time.monotonic()
+        await asyncio.sleep(seconds)
+        return self.context.key, os.getpid(), began, time.monotonic()
 
     async def counted(self) -> int:
         return self.count
@@ -125,12 +134,14 @@ class Members:
 
 
 @contextlib.asynccontextmanager
-async def _three() -> AsyncIterator[Members]:
-    async with Node(cluster=f"bench-{os.getpid()}", discovery=[], hosts=[__name__]) as node:
+async def cluster(others: int, **options: Any) -> AsyncIterator[Members]:
+    """Run a node with these options in this process, and other members with one task slot each."""
+    options.setdefault("hosts", [__name__])
+    async with Node(cluster=f"bench-{os.getpid()}", discovery=[], **options) as node:
         members = Members(node)
         try:
-            await members.add()
-            await members.add()
+            for _ in range(others):
+                await members.add()
             yield members
         finally:
             for process in members.processes.values():
@@ -144,14 +155,13 @@ def three_members() -> Iterator[tuple[asyncio.Runner, Members]]:
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         stack = contextlib.AsyncExitStack()
         try:
-            yield runner, runner.run(stack.enter_async_context(_three()))
+            yield runner, runner.run(stack.enter_async_context(cluster(2)))
         finally:
             runner.run(stack.aclose())
 
 
-async def serve(cluster: str, seed: str) -> None:
-    async with Node(
-        cluster=cluster, discovery=[Seeds([seed])], labels={"pid": str(os.getpid())}, bootstrap="join"
-    ) as node:
+async def serve(name: str, seed: str) -> None:
+    labels, config = {"pid": str(os.getpid())}, NodeConfig(task_slots=1)
+    async with Node(cluster=name, discovery=[Seeds([seed])], labels=labels, config=config, bootstrap="join") as node:
         print(node.id, flush=True)
         await asyncio.to_thread(sys.stdin.read)  # ends with the measuring process

@@ -139,9 +139,9 @@ async def _across_processes(store: str, rounds: int, scale: float) -> list[Compa
         outcomes = await members.survive_kills(int(10_000 * scale), int(100_000 * scale))
     return [
         Comparison("dict get on another node", "µs", get, "one ask", ask, at_most=1.3),
-        *(Comparison(f"two nodes killed: {kind}", "lost", lost, at_most=0) for kind, (lost, _) in outcomes.items()),
-        Comparison("two nodes killed: queue", "handled twice", outcomes["queue"][1], at_most=2 * AT_ONCE),
-        Comparison("two nodes killed: topic", "handled twice", outcomes["topic"][1], at_most=2),
+        *(Comparison(f"three nodes killed: {kind}", "lost", lost, at_most=0) for kind, (lost, _) in outcomes.items()),
+        Comparison("three nodes killed: queue", "handled twice", outcomes["queue"][1], at_most=2 * AT_ONCE),
+        Comparison("three nodes killed: topic", "handled twice", outcomes["topic"][1], at_most=2),
     ]
 
 

@@ -15,7 +15,7 @@ from ringcast.runtime.shared.locks.locks import LockOwner
 from ringcast.runtime.shared.owner import SHARDS, shard_of
 
 from ..servers import redis_server
-from ._members import Members, Probe, redis_at, three_members
+from ._members import SLICES, Members, Probe, redis_at, three_members
 
 
 async def _remote_lock(members: Members) -> tuple[str, str]:
@@ -65,12 +65,12 @@ async def _limit(members: Members, seconds: int) -> tuple[int, int]:
 
 
 def measure(rounds: int, scale: float) -> Iterator[Comparison]:
-    count, kills, seconds = (max(int(full * scale), 1) for full in (3000, 20, 10))
+    count, kills, seconds = (max(int(full * scale), 1) for full in (3000 / SLICES, 20, 10))
     with redis_server(settings={"appendonly": "no"}) as server, three_members() as (runner, members):
         name, owner = runner.run(_remote_lock(members))
         redis = redis_at(server.port)
         ours, ask, theirs = medians(
-            rounds,
+            rounds * SLICES,
             lambda: runner.run(_cycles(members.node.lock(name), count)),
             lambda: runner.run(_asks(members.probes[owner], count)),
             lambda: runner.run(_cycles(redis.lock(name, timeout=30), count)),

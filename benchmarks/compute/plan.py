@@ -15,7 +15,7 @@ from benchmarks.comparison import Comparison
 from ringcast import Node, tell
 from ringcast.runtime.reports.planning import Plan
 
-from ._members import Members, Probe
+from ._members import Members, Probe, cluster
 
 KEYS, RATE, TURN_SECONDS = 1000, 500, 0.002
 """The load fills a little more than one loop, so that predicting no change misses the goal."""
@@ -44,8 +44,6 @@ async def _plan(node: Node, seconds: float) -> Plan:
 
 async def _compare(members: Members, seconds: float) -> list[Comparison]:
     node = members.node
-    await members.add()
-    await members.add()
     probes = [node.ref(Probe, key) for key in range(KEYS)]
     async with asyncio.TaskGroup() as group:
         load = group.create_task(_load(probes))
@@ -67,13 +65,8 @@ async def _compare(members: Members, seconds: float) -> list[Comparison]:
 
 
 async def _in_a_cluster(seconds: float) -> list[Comparison]:
-    async with Node(cluster=f"bench-{os.getpid()}", discovery=[], hosts=[]) as node:
-        members = Members(node)
-        try:
-            return await _compare(members, seconds)
-        finally:
-            for process in members.processes.values():
-                await process.communicate(b"\n")
+    async with cluster(2, hosts=[]) as members:
+        return await _compare(members, seconds)
 
 
 def measure(rounds: int, scale: float) -> Iterator[Comparison]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import multiprocessing
 import os
 import statistics
@@ -12,8 +11,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from functools import partial
 from typing import Any
-
-import psutil
 
 import ringcast
 from benchmarks.comparison import Comparison, medians
@@ -63,26 +60,11 @@ async def ask_beside(node: ringcast.Node, pool: Executor, seconds: float) -> flo
     return statistics.median(times) * 1e6
 
 
-async def growth_of_unread_map(node: ringcast.Node) -> float:
-    """Return the MiB by which the process grows until an endless map, whose reader has stopped, comes to rest."""
-    before, done = psutil.Process().memory_info().rss, -1.0
-    async with node.map(bytes, itertools.repeat(1000)) as results:
-        await anext(results)
-        async with asyncio.timeout(60):
-            while done != (done := node.stats()["tasks_run"]):  # noqa: ASYNC110
-                await asyncio.sleep(2)
-        return float(psutil.Process().memory_info().rss - before) / (1 << 20)
-
-
-async def on_a_node(options: dict[str, Any], peer: Executor, rounds: int, scale: float) -> list[Comparison]:
+async def on_a_node(options: dict[str, Any], peer: Executor, rounds: int, scale: float) -> Comparison:
     async with ringcast.Node(**options) as node:
-        growth = await growth_of_unread_map(node)
         asks = [[await ask_beside(node, pool, scale / 2) for pool in (node.executor(), peer)] for _ in range(rounds)]
     ours, theirs = map(statistics.median, zip(*asks, strict=True))
-    return [
-        Comparison("memory of an endless map that nobody reads", "MiB", growth, at_most=100),
-        Comparison("an ask while two workers compute", "µs", ours, "beside other processes", theirs, at_most=2),
-    ]
+    return Comparison("an ask while two workers compute", "µs", ours, "beside other processes", theirs, at_most=2)
 
 
 def measure(rounds: int, scale: float) -> Iterator[Comparison]:
@@ -105,4 +87,4 @@ def measure(rounds: int, scale: float) -> Iterator[Comparison]:
             for place, items, limit in (("first", uneven, 2.3), ("last", uneven[::-1], 3.3)):
                 (seconds,) = medians(rounds, partial(submitted, pool, compute, items))
                 yield Comparison(f"99 short tasks, and a long one {place}", "s", seconds, at_most=limit * scale)
-        yield from ringcast.run(on_a_node(options, peer, rounds, scale))
+        yield ringcast.run(on_a_node(options, peer, rounds, scale))

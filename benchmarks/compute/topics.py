@@ -12,7 +12,7 @@ from benchmarks.comparison import Comparison, medians
 from ringcast import tell
 
 from ..servers import redis_server
-from ._members import Members, msgpack, redis_at, three_members
+from ._members import SLICES, Members, msgpack, redis_at, three_members
 
 PIPELINE = 100
 
@@ -57,10 +57,10 @@ async def _redis(members: Members, count: int, port: int) -> float:
 
 
 def measure(rounds: int, scale: float) -> Iterator[Comparison]:
-    count = max(int(200_000 * scale), 100)
+    count = max(int(200_000 / SLICES * scale), 100)
     with redis_server(settings={"appendonly": "no"}) as server, three_members() as (runner, members):
         ours, beside_idle, tells, theirs = medians(
-            rounds,
+            rounds * SLICES,
             lambda: runner.run(_topic(members, count, beside_idle=False)),
             lambda: runner.run(_topic(members, count, beside_idle=True)),
             lambda: runner.run(_tells(members, count)),

@@ -31,9 +31,10 @@ def points(score):
 """
 
 
-async def test_sigkill_of_a_consumer_and_of_the_owner_loses_nothing(tmp_path: Path) -> None:
+async def test_sigkill_of_a_publisher_a_consumer_and_the_owner_loses_nothing(tmp_path: Path) -> None:
     async with consumers(f"sqlite:///{tmp_path}/state.db", 4) as members:
         outcomes = await members.survive_kills(400, 2000)
+        assert members.published
         assert all(len(seen) > 300 for seen in members.handled.values())
     assert [lost for lost, _ in outcomes.values()] == [0, 0, 0]
     assert outcomes["queue"][1] <= 2 * AT_ONCE
