@@ -1,12 +1,18 @@
-"""The auction example, with real processes of which one is killed."""
+"""The auction example: with real processes of which one is killed, and its page in Chromium."""
 
 from __future__ import annotations
 
+import asyncio
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import uvicorn
+
+from ringcast import Node
+from tests.unit.runtime.places import new_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -19,3 +25,34 @@ def test_the_auction_survives_the_loss_of_its_node() -> None:
     _, killed, sold = done.stdout.splitlines()
     assert killed.startswith("killed the lot's node")
     assert sold.endswith("every accepted bid is stored, and the page showed the result")
+
+
+async def test_the_page_bids_and_updates_itself_in_a_browser(tmp_path: Path) -> None:
+    from examples.auction import Site
+    from tests.integration.web.processes import browser_page
+
+    def browse(port: int) -> None:
+        with browser_page() as page:
+            page.set_default_timeout(60_000)
+            page.goto(f"http://127.0.0.1:{port}/")
+            page.get_by_text("Highest bid: nobody, 0").wait_for()
+            assert asyncio.run_coroutine_threadsafe(site.lot.bid("ann", 7), loop).result()
+            page.get_by_text("Highest bid: ann, 7").wait_for()
+            page.get_by_label("Your name").fill("<b>bob</b>")
+            page.get_by_role("button").click()
+            page.get_by_text("Your bid was accepted.").wait_for()
+            asyncio.run_coroutine_threadsafe(site.lot.close(), loop).result()
+            page.get_by_text("Sold to <b>bob</b>, 57").wait_for()
+            assert page.get_by_role("button").is_disabled()
+
+    loop, store = asyncio.get_running_loop(), f"sqlite:///{tmp_path}/auction.db"
+    async with Node(cluster=new_cluster(), discovery=[], hosts=[Site.__module__], store=store) as node:
+        site = Site(node, "desk")
+        server = uvicorn.Server(uvicorn.Config(site.app, log_config=None, ws="none", timeout_graceful_shutdown=1))
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            serving = asyncio.create_task(server.serve([listener]))
+            try:
+                await asyncio.to_thread(browse, listener.getsockname()[1])
+            finally:
+                server.should_exit = True
+                await serving
