@@ -169,7 +169,7 @@ class VirtualPool:
         self.busy: list[VirtualWorker] = []
         self._world, self._packer = world, Packer(node, self.files, detached_ref)
 
-    async def acquire(self, slots: int, most: int) -> VirtualWorker:
+    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False) -> VirtualWorker:
         """Return a new worker."""
         self.busy.append(VirtualWorker(self._world, self._packer))
         return self.busy[-1]
