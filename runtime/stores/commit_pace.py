@@ -31,10 +31,10 @@ STALL = 0.005
 STALL_PENALTY = 100
 """After a stall, commits use the worker thread for this multiple of the stall's duration."""
 
-IDLE_CPU = 0.0001
+IDLE_CPU = 0.00015
 """CPU seconds per save below which the loop counts as otherwise idle.
 
-A durable turn and its ask take less than half of this, and the handoff to the worker thread takes the rest.
+A durable ask or the set of a dict takes up to half of this, and the handoff to the worker thread takes the rest.
 """
 
 BUSY_SHARE = 0.1

@@ -53,17 +53,23 @@ class ConnectionPool:
         self._pause_until = 0.0
         self._sweep: asyncio.TimerHandle | None = None
 
+    def take_idle(self) -> Any:
+        """Return a free connection as `acquire` does, or None if there is none."""
+        while self._idle:
+            connection, _ = self._idle.pop()
+            if self._is_good(connection):
+                return connection
+            self._forget(connection)
+        return None
+
     async def acquire(self) -> Any:
         """Return a connection, waiting if none is free. The caller must pass it to `release` or `drop`.
 
         Raises:
             Exception: The error from `connect`, if the pool has no other connection.
         """
-        while self._idle:
-            connection, _ = self._idle.pop()
-            if self._is_good(connection):
-                return connection
-            self._forget(connection)
+        if (connection := self.take_idle()) is not None:
+            return connection
         waiter: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiter)
         self._make()

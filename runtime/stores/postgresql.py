@@ -2,7 +2,7 @@
 
 Each commit is one statement, so it costs one round trip and one WAL flush. Writes that queue up during a commit share
 the next statement (*group commit*), each with its own compare-and-set. If the server rejects a group, nothing was
-written, and each write is retried separately. Reply lookups are grouped in the same way.
+written, and each write is retried separately. Claims and reply lookups are grouped likewise.
 
 Acknowledged writes survive a server crash and a failover to a synchronous standby. A failover to an asynchronous
 standby can lose them. After a restart or a cancelled commit, a write may exist on the primary but not on the standby.
@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from itertools import count
 from typing import Any, TypeVar, cast
@@ -66,6 +67,9 @@ WRITERS = 2
 GROUP_MAX, GROUP_BYTES = 256, 1 << 20
 """Maximum requests and bytes per group, which bounds a group's latency."""
 
+CLAIMS_MAX = 32
+"""Maximum claims per group. Their states come in one response, and their actors start in one loop iteration."""
+
 KNOWN = 10_000
 """Number of recently written rows whose versions a node remembers in order to detect a rollback."""
 
@@ -100,12 +104,13 @@ class PostgreSQLStore:
         self._id = ""
         self._rollback = ""
         """The evidence of a rollback, or an empty string if none was detected."""
-        self._versions: dict[str, int] = {}
+        self._versions = OrderedDict[str, int]()
         """The last version acknowledged to this node, for the `KNOWN` most recent rows."""
         self._has_items = False
         """Whether the table of items is known to be usable."""
         self._opening = asyncio.Lock()
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
+        self._claims = Batcher(self._claim_all, at_once=2 * WRITERS, most=CLAIMS_MAX)
         self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
@@ -136,15 +141,30 @@ class PostgreSQLStore:
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
-        parts = claim.id, claim.lineage, claim.view, claim.owner
-        statement = self._text(sql.CLAIM)
-        known = self._versions.get(claim.id, 0)  # read first: a concurrent claim may be acknowledged before this one
-        row = await self._repeatable(lambda connection: connection.fetchrow(statement, *parts))
-        if row is None:
-            await self._require_same([claim.id])
-            return None
-        self._require_version(claim.id, row["ver"] - 1, known)
-        self._acknowledged(claim.id, row["ver"])
+        return await self._claims.ask(claim)
+
+    async def _claim_all(self, claims: list[Claim]) -> list[Claimed | Exception | None]:
+        """Claim a group of rows in one statement."""
+        # Read first: a concurrent claim may be acknowledged before these.
+        known = {claim.id: self._versions.get(claim.id, 0) for claim in claims}
+        if len(known) == len(claims):
+            in_order = sorted((one.id, one.lineage, one.view, one.owner) for one in claims)  # the lock order of writes
+            try:
+                rows = {
+                    row["id"]: row for row in await self._fetch(self._text(sql.CLAIM), *zip(*in_order, strict=True))
+                }
+            except StoreError as error:
+                if len(claims) == 1 or not _may_succeed_separately(error):
+                    return [error] * len(claims)
+            else:
+                if refused := [id for id in known if id not in rows]:
+                    await self._require_same(refused)
+                return [self._claimed(rows[id], ver) if id in rows else None for id, ver in known.items()]
+        return [(await self._claim_all([claim]))[0] for claim in claims]
+
+    def _claimed(self, row: Any, known: int) -> Claimed:
+        self._require_version(row["id"], row["ver"] - 1, known)
+        self._acknowledged(row["id"], row["ver"])
         return Claimed(row["ver"], row["schema"], row["payload"])
 
     async def write(self, write: Write) -> Written:
@@ -173,7 +193,9 @@ class PostgreSQLStore:
 
     async def _write_all(self, writes: list[Write]) -> list[Written | Exception]:
         """Write a group in one statement, with a compare-and-set per row."""
-        if len(writes) > 1 and (self._has_items or not any(write.items for write in writes)):
+        if len(writes) == 1:
+            return [await self._write(writes[0])]
+        if self._has_items or not any(write.items for write in writes):
             statement, columns = sql.writing_all(writes)
             try:
                 statement = self._text(statement)
@@ -220,10 +242,10 @@ class PostgreSQLStore:
         return statement.replace(sql.STORE_ID, self._id)
 
     def _acknowledged(self, id: str, ver: int) -> None:
-        self._versions.pop(id, None)
         self._versions[id] = ver
+        self._versions.move_to_end(id)
         if len(self._versions) > KNOWN:
-            del self._versions[next(iter(self._versions))]
+            self._versions.popitem(last=False)
 
     async def _require_same(self, ids: list[str]) -> None:
         """Check the store's id, and that the versions of these rows have not decreased.
@@ -319,6 +341,7 @@ class PostgreSQLStore:
                 async with asyncio.timeout(TIMEOUT):
                     await self._writes.end()
                     await self._replies.end()
+                    await self._claims.end()
             except TimeoutError:
                 pass  # pending requests fail when their connections close
             await connections.close()
@@ -340,7 +363,7 @@ class PostgreSQLStore:
         clock = asyncio.get_running_loop().time
         end = clock() + TIMEOUT
         for number in count():
-            connection = await self._acquire(connections)
+            connection = connections.take_idle() or await self._acquire(connections)
             try:
                 if connection.is_strict:
                     async with connection.transaction(isolation="read_committed"):
@@ -437,5 +460,7 @@ async def _or_error(answer: Awaitable[Written]) -> Written | Exception:
 
 
 def _bytes_of(write: Write) -> int:
-    items = sum(len(value or b"") for _, value in write.items) if write.items else 0
-    return items + len(write.payload or b"") + sum(len(one.reply) for one in write.replies)
+    size = len(write.payload or b"")
+    if write.items or write.replies:
+        size += sum(len(value or b"") for _, value in write.items) + sum(len(one.reply) for one in write.replies)
+    return size

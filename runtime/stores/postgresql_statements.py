@@ -14,10 +14,11 @@ _IS_OURS = f"(SELECT id FROM ringcast_store) = '{STORE_ID}'"
 """SQL condition that prevents writing to a store other than the one that was opened."""
 
 CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
-    SELECT $1::text, 1, $2::text, $3::bigint, $4::text WHERE {_IS_OURS}
+    SELECT id, 1, lineage, view, owner
+    FROM unnest($1::text[], $2::text[], $3::bigint[], $4::text[]) AS a (id, lineage, view, owner) WHERE {_IS_OURS}
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
     owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view
-    RETURNING ver, schema, payload, {DURABLY}"""
+    RETURNING id, ver, schema, payload, {DURABLY}"""
 _UPDATE = f"""UPDATE ringcast_state SET ver = ver + 1, op_id = $3, schema = $4, payload = $5, due = $6
     WHERE id = $1 AND ver = $2 AND {_IS_OURS} RETURNING ver, id, op_id, {DURABLY}"""
 _WRITTEN = f"WITH written AS ({_UPDATE})"
@@ -39,7 +40,8 @@ _ALL_WRITES = f"""WITH written AS (
             due = a.due
         FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[])
             AS a (id, ver, op_id, schema, payload, due)
-        WHERE s.id = a.id AND s.ver = a.ver AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id),
+        WHERE s.id = a.id AND s.ver = a.ver AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id)"""
+_REMEMBER_ALL = """,
     remembered AS (
         INSERT INTO ringcast_reply (id, key, ver, reply, expires)
         SELECT written.id, one.key, written.ver, one.reply, one.expires
@@ -98,11 +100,12 @@ def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:
     """Return the statement and parameters of a group of writes. The statement returns the committed `op_id`s."""
     in_order = sorted(writes, key=lambda write: write.id)  # a fixed lock order avoids deadlocks
     replies = [(write.op_id, one.key, one.reply, one.expires) for write in writes for one in write.replies]
-    names = "id", "ver", "op_id", "schema", "payload", "due"
-    parts = [[getattr(write, name) for write in in_order] for name in names]
-    parts += [[one[number] for one in replies] for number in range(4)]
+    steps, parts = _ALL_WRITES, list[Any](zip(*in_order, strict=True))[:6]
+    if replies:
+        steps += _REMEMBER_ALL
+        parts += zip(*replies, strict=True)
     result = f"SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"  # a subquery runs once, not once per row
-    return f"{_ALL_WRITES}{_item_steps(writes, parts)} {result}", parts
+    return f"{steps}{_item_steps(writes, parts)} {result}", parts
 
 
 def _item_steps(writes: list[Write], parts: list[Any]) -> str:

@@ -229,7 +229,7 @@ class SQLiteStore:
         that they can be grouped.
         """
         self._pending.append(job)
-        id = None if job.row is None else job.row.id
+        id = job.request.id if type(job.request) is Write else None
         if is_first := self._count == 0:
             self._loop.call_soon(self._begin)
             is_alone = self._alone >= SINGLES_BEFORE_IMMEDIATE

@@ -22,6 +22,8 @@ import time
 import uuid
 from collections.abc import Callable
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 from time import perf_counter
 from typing import TypeVar
@@ -31,7 +33,7 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from .interfaces import Write, Written
 from .sqlite_errors import advice
-from .sqlite_jobs import PARAMETERS, TABLES, Answer, Job, write_row, write_rows
+from .sqlite_jobs import TABLES, Answer, Job, write_row
 from .sqlite_location import FileChanged, FileGuard, LogLost
 from .sqlite_mark import is_settled, mark, why_incomplete
 
@@ -47,9 +49,6 @@ CHECKPOINT = 800
 
 SPILL = 8000
 """WAL size in pages at which SQLite checkpoints by itself, during a commit and without marking the file."""
-
-_ROWS_MAX = 256
-"""Maximum rows per statement. Before SQLite 3.32, the parameter limit forces a lower number."""
 
 _LEFT_OPEN = frozenset({sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_INTERNAL})
 """Errors after which an autocommit statement may nevertheless have committed."""
@@ -71,8 +70,8 @@ class SQLiteFile:
         self.last = 0.0
         """Duration of the last transaction in seconds, or 0.0 if the last group only read."""
         self.path = path
-        self.is_new = False
         """The file's path. `open` resolves symbolic links."""
+        self.is_new = False
         self._named = path
         self._name = name
         self._busy = busy
@@ -80,7 +79,6 @@ class SQLiteFile:
         self._connection: sqlite3.Connection
         self._guard: FileGuard | None = None
         """Detects that the file was deleted or replaced. None for an in-memory database."""
-        self._rows_max = _ROWS_MAX
 
     def open(self) -> None:
         """Open the file and create any missing tables.
@@ -101,8 +99,6 @@ class SQLiteFile:
                 if why := why_incomplete(self.path):
                     raise self.refusal(why)
                 self._connection = self._opened()
-            most = self._connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER) // PARAMETERS
-            self._rows_max = min(_ROWS_MAX, 1 << (most.bit_length() - 1))
         except (sqlite3.Error, OSError) as error:
             raise self.refusal(f"cannot be opened: {advice(error, self.path)}") from error
 
@@ -193,7 +189,7 @@ class SQLiteFile:
     def _together(self, group: list[Job], *, may_wait: bool = True) -> list[Answer] | None:
         """Run a group in one transaction. Return None if nothing was done and the caller must retry."""
         connection = self._connection
-        if len(group) == 1 and (row := group[0].row) is not None:
+        if len(group) == 1 and type(row := group[0].request) is Write and not (row.replies or row.items):
             return self._alone(group[0], row, may_wait=may_wait)
         pages = sum(job.pages for job in group)
         self.last = 0.0
@@ -251,28 +247,17 @@ class SQLiteFile:
         return [(job.callback, written, None)]
 
     def _answers(self, group: list[Job], *, may_wait: bool) -> list[Answer]:
-        """Run a group's jobs in order, combining consecutive plain writes into one statement."""
+        """Run a group's jobs in order, combining consecutive writes and consecutive claims."""
         connection = self._connection
         answers: list[Answer] = []
-        rows: list[tuple[Job, Write]] = []
-        for job in group:
-            if job.row is not None:
-                rows.append((job, job.row))
-                continue
-            if rows:
-                self._write_rows(rows, answers)
-                rows = []
-            result = self._retry_busy(partial(job.work, connection)) if may_wait else job.work(connection)
-            answers.append((job.callback, result, None))
-        if rows:
-            self._write_rows(rows, answers)
+        for work, same in groupby(group, attrgetter("work")):
+            jobs = list(same)
+            if jobs[0].request is not None:
+                results = work(connection, [job.request for job in jobs])
+            else:
+                results = [self._retry_busy(partial(work, connection)) if may_wait else work(connection) for _ in jobs]
+            answers += [(job.callback, result, None) for job, result in zip(jobs, results, strict=True)]
         return answers
-
-    def _write_rows(self, rows: list[tuple[Job, Write]], answers: list[Answer]) -> None:
-        for start in range(0, len(rows), self._rows_max):
-            part = rows[start : start + self._rows_max]
-            found = write_rows(self._connection, [row for _, row in part])
-            answers.extend((job.callback, written, None) for (job, _), written in zip(part, found, strict=True))
 
     def _retry_busy(self, work: Callable[[], T]) -> T:
         """Call `work`, retrying for up to `busy` seconds while the database is locked."""

@@ -6,9 +6,10 @@ The statements must work on SQLite 3.24. In particular they cannot use `RETURNIN
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache
+from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
 from .interfaces import COMMITTED, FENCED, Claim, Claimed, Outcome, Told, Write, Written
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from ringcast.errors import StoreError
 
 __all__ = [
-    "PARAMETERS",
     "PRUNE_SLICE",
     "PRUNE_SLICE_IDLE",
     "TABLES",
@@ -33,7 +33,6 @@ __all__ = [
     "replying",
     "store_id",
     "write_row",
-    "write_rows",
     "writing",
 ]
 
@@ -44,6 +43,9 @@ PRUNE_SLICE_IDLE = 2000
 
 _KEYS_MAX = 512
 """Maximum keys per query. Before SQLite 3.32, a statement has at most 999 parameters."""
+
+_ROWS_MAX = 128
+"""Maximum rows per statement, for the same reason."""
 
 _PAGE = 4096
 TABLES = (
@@ -63,13 +65,15 @@ TABLES = (
         id TEXT NOT NULL, key TEXT NOT NULL, value BLOB NOT NULL, PRIMARY KEY (id, key)) WITHOUT ROWID""",
     PADDING_TABLE,
 )
-_CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES (?, 1, ?, ?, ?)
+_CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES {}
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
     owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view"""
-_CLAIMED = "SELECT ver, schema, payload FROM ringcast_state WHERE id = ?"
+_CLAIMED = "SELECT id, lineage, view, ver, schema, payload FROM ringcast_state WHERE id IN ({})"
 _WRITE = """UPDATE ringcast_state SET ver = ver + 1, op_id = ?, schema = ?, payload = ?, due = ?
     WHERE id = ? AND ver = ?"""
-_REMEMBER = "INSERT OR REPLACE INTO ringcast_reply (id, key, ver, reply, expires) VALUES (?, ?, ?, ?, ?)"
+_REMEMBER = "INSERT OR REPLACE INTO ringcast_reply (id, key, ver, reply, expires) VALUES {}"
+_SET_ITEMS = """INSERT INTO ringcast_item (id, key, value) VALUES {}
+    ON CONFLICT (id, key) DO UPDATE SET value = excluded.value"""
 _KEEP = """DELETE FROM ringcast_reply WHERE id = ? AND ver <= coalesce(
     (SELECT ver FROM ringcast_reply WHERE id = ? ORDER BY ver DESC LIMIT 1 OFFSET ?), -1)"""
 _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < ? AND (due, id) > (?, ?)
@@ -86,16 +90,14 @@ _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, d
 Claimed rows always exist. If one is missing, a trigger in `TABLES` aborts the statement.
 """
 _ROW = "(?,?,?,?,?,?,'',-1,'')"
-PARAMETERS = _ROW.count("?")
-"""Number of parameters per row in a multi-row write."""
 
 
 @dataclass(slots=True)
 class Job:
     """One operation on the database."""
 
-    work: Callable[[sqlite3.Connection], Any]
-    """Performs the operation. Unused if `row` is set."""
+    work: Callable[..., Any]
+    """Performs the operation on a connection. With a `request`, it maps a list of requests to their results."""
     callback: Told[Any]
     """Receives the result on the loop's thread."""
     pages: int = 0
@@ -104,8 +106,8 @@ class Job:
     """Builds the result for an unknown outcome. If None, an unknown outcome is an error."""
     is_short: bool = True
     """Whether the job touches only a few rows, so that it may run on the loop's thread."""
-    row: Write | None = None
-    """The write, if the job is a plain write without replies or items. Such writes can share a statement."""
+    request: Write | Claim | None = None
+    """The write or claim. Consecutive ones of the same kind share their statements."""
 
 
 Answer = tuple[Told[Any], Any, "StoreError | None"]
@@ -118,15 +120,16 @@ def store_id(connection: sqlite3.Connection) -> str:
 
 def claiming(claim: Claim, callback: Told[Claimed | None]) -> Job:
     """Return a job that claims a row."""
+    return Job(_claim_rows, callback, 2, request=claim)
 
-    def work(connection: sqlite3.Connection) -> Claimed | None:
-        parts = claim.id, claim.lineage, claim.view, claim.owner
-        if not connection.execute(_CLAIM, parts).rowcount:
-            return None
-        rows = connection.execute(_CLAIMED, (claim.id,)).fetchall()  # an unfinished cursor would hold the lock
-        return Claimed(*rows[0])
 
-    return Job(work, callback, pages=2)
+def _claim_rows(connection: sqlite3.Connection, claims: list[Claim]) -> list[Claimed | None]:
+    if len({claim.id for claim in claims}) < len(claims):  # claims of the same row must run in order
+        return [_claim_rows(connection, [claim])[0] for claim in claims]
+    _insert(connection, _CLAIM, "(?,1,?,?,?)", [(one.id, one.lineage, one.view, one.owner) for one in claims])
+    cursors = _in_bulk(connection, _CLAIMED, "?", [(claim.id,) for claim in claims])
+    found = {row[:3]: Claimed(*row[3:]) for cursor in cursors for row in cursor}
+    return [found.get((claim.id, claim.lineage, claim.view)) for claim in claims]  # a refused row has another view
 
 
 def writing(write: Write, callback: Told[Written]) -> Job:
@@ -138,9 +141,7 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     if write.items:
         size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
         pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
-    elif not write.replies:
-        return Job(_nothing, callback, pages, _is_unknown, True, write)
-    return Job(partial(write_row, write), callback, pages + 3 * len(write.replies), _is_unknown)
+    return Job(_write_rows, callback, pages + 3 * len(write.replies), _is_unknown, True, write)
 
 
 def replying(id: str, key: str, now: float, callback: Told[bytes | None]) -> Job:
@@ -188,24 +189,14 @@ def ids(first: str, limit: int, connection: sqlite3.Connection) -> list[tuple[st
     return connection.execute(statement, (first, limit)).fetchall()
 
 
-def _nothing(connection: sqlite3.Connection) -> None:
-    """Do nothing."""
-
-
 def _is_unknown(why: str) -> Written:
     return Written(Outcome.UNKNOWN, why)
 
 
 def write_row(write: Write, connection: sqlite3.Connection) -> Written:
-    """Write one row with its replies and items."""
+    """Write one row, without its replies and items."""
     parts = write.op_id, write.schema, write.payload, write.due, write.id, write.ver
-    if connection.execute(_WRITE, parts).rowcount:
-        if write.replies:
-            _remember(connection, write)
-        if write.items:
-            _change_items(connection, write)
-        return COMMITTED
-    return _found(write, connection)
+    return COMMITTED if connection.execute(_WRITE, parts).rowcount else _found(write, connection)
 
 
 def _found(write: Write, connection: sqlite3.Connection) -> Written:
@@ -214,30 +205,55 @@ def _found(write: Write, connection: sqlite3.Connection) -> Written:
     return COMMITTED if found is not None and found[0] == write.op_id else FENCED
 
 
-def write_rows(connection: sqlite3.Connection, rows: list[Write]) -> Sequence[Written]:
-    """Write several rows with one statement, during which the GIL is released."""
-    if len(rows) == 1 or len({row.id for row in rows}) < len(rows):  # writes of the same row must run in order
-        return [write_row(row, connection) for row in rows]
-    parts: list[Any] = []
-    for row in rows:
-        parts += (row.id, row.ver, row.op_id, row.schema, row.payload, row.due)
-    size = 1 << (len(rows) - 1).bit_length()  # pad to a power of two to hit the statement cache
-    parts += (rows[-1].id, -1, None, 0, None, None) * (size - len(rows))  # version -1 matches no row
-    if connection.execute(_ROWS.format(",".join([_ROW] * size)), parts).rowcount == len(rows):
-        return [COMMITTED] * len(rows)
-    return [_found(row, connection) for row in rows]
+def _write_rows(connection: sqlite3.Connection, writes: list[Write]) -> list[Written]:
+    if len(writes) == 1:
+        outcomes = [write_row(writes[0], connection)]
+    elif len({write.id for write in writes}) < len(writes):  # writes of the same row must run in order
+        return [_write_rows(connection, [write])[0] for write in writes]
+    elif _insert(connection, _ROWS, _ROW, [write[:6] for write in writes]) == len(writes):
+        outcomes = [COMMITTED] * len(writes)
+    else:
+        outcomes = [_found(write, connection) for write in writes]
+    # A retry that finds its own `op_id` is still the row's last write, so repeating its other changes is harmless.
+    pairs = zip(writes, outcomes, strict=True)
+    if more := [write for write, outcome in pairs if (write.replies or write.items) and outcome is COMMITTED]:
+        _remember(connection, more)
+        _change_items(connection, more)
+    return outcomes
 
 
-def _remember(connection: sqlite3.Connection, write: Write) -> None:
-    ver = write.ver + 1
-    connection.executemany(_REMEMBER, [(write.id, one.key, ver, one.reply, one.expires) for one in write.replies])
-    if write.keep is not None:
-        connection.execute(_KEEP, (write.id, write.id, write.keep))
+def _remember(connection: sqlite3.Connection, writes: list[Write]) -> None:
+    if replies := [(it.id, one.key, it.ver + 1, one.reply, one.expires) for it in writes for one in it.replies]:
+        _insert(connection, _REMEMBER, "(?,?,?,?,?)", replies)
+        connection.executemany(_KEEP, [(it.id, it.id, it.keep) for it in writes if it.keep is not None])
 
 
-def _change_items(connection: sqlite3.Connection, write: Write) -> None:
-    changes = dict(write.items).items()
-    if kept := [(write.id, key, value) for key, value in changes if value is not None]:
-        connection.executemany("INSERT OR REPLACE INTO ringcast_item (id, key, value) VALUES (?, ?, ?)", kept)
-    if deleted := [(write.id, key) for key, value in changes if value is None]:
+def _change_items(connection: sqlite3.Connection, writes: list[Write]) -> None:
+    changes = [(write.id, key, value) for write in writes for key, value in dict(write.items).items()]
+    _insert(connection, _SET_ITEMS, "(?,?,?)", [change for change in changes if change[2] is not None])
+    if deleted := [change[:2] for change in changes if change[2] is None]:
         connection.executemany("DELETE FROM ringcast_item WHERE id = ? AND key = ?", deleted)
+
+
+def _insert(connection: sqlite3.Connection, statement: str, marks: str, rows: Sequence[tuple[Any, ...]]) -> int:
+    """Run `_in_bulk`, and return the number of changed rows."""
+    return sum(cursor.rowcount for cursor in _in_bulk(connection, statement, marks, rows))
+
+
+def _in_bulk(
+    connection: sqlite3.Connection, statement: str, marks: str, rows: Sequence[tuple[Any, ...]]
+) -> Iterator[sqlite3.Cursor]:
+    """Run a statement for many rows at a time, each with the placeholders `marks`.
+
+    `executemany` would compete with the event loop for the GIL after each row.
+    """
+    start = 0
+    while left := len(rows) - start:
+        count = min(1 << (left.bit_length() - 1), _ROWS_MAX)  # powers of two fit the statement cache
+        yield connection.execute(_repeated(statement, marks, count), [*chain(*rows[start : start + count])])
+        start += count
+
+
+@cache
+def _repeated(statement: str, marks: str, count: int) -> str:
+    return statement.format(",".join([marks] * count))

@@ -353,3 +353,12 @@ async def test_pruning_deletes_more_replies_than_fit_one_slice(store: Store) -> 
     await store.write(write((await claimed(store)).ver, replies=replies))
     assert await store.prune(now) == (0 if store.name.startswith("redis") else 2100)
     assert await store.reply("a", "fresh", now) == b"yes"
+
+
+async def test_each_of_many_concurrent_claims_gets_its_own_answer(store: Store) -> None:
+    ids = [f"row {number}" for number in range(7)]
+    for id in ids:
+        await store.write(write((await claimed(store, id, view=3 if id == ids[0] else 1)).ver, id.encode(), id))
+    found = await asyncio.gather(*(store.claim(Claim(id, "one", 2, "node")) for id in [*ids, "new"]))
+    assert found == [None, *(Claimed(3, 1, id.encode()) for id in ids[1:]), Claimed(1, 0, None)]
+    assert sorted(one.ver for one in await asyncio.gather(*(claimed(store) for _ in range(3)))) == [1, 2, 3]

@@ -140,6 +140,7 @@ async def test_a_write_during_a_server_shutdown_has_an_unknown_outcome(place: Fi
     await commit(store, write(ver, b"x"), 5.0)
     fields = b"SFATAL\0VFATAL\0C57P01\0Mterminating connection due to administrator command\0\0"
     proxy.say(b"E" + (len(fields) + 4).to_bytes(4, "big") + fields)  # and the connection has not ended yet
+    await asyncio.sleep(0.01)  # the loop reads it first: unlike a server that shuts down, this one would still answer
     while (written := await store.write(write(ver := ver + 1, b"y"))).outcome is Outcome.COMMITTED:
         pass  # it has not arrived there yet
     assert written.outcome is Outcome.UNKNOWN
