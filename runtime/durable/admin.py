@@ -23,7 +23,9 @@ from ...discovery.partitions.groups import BUILT_IN
 from ..codec.extensions import Code
 from ..codec.records import content_of
 from ..stores import Claimed, Write
+from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
+from .row_format import pages_of
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -55,10 +57,13 @@ class StoredActor:
         async with self._held() as cell:
             if cell is None or (row := cell.stored_row()) is None:
                 row = await self._claim()
+            pages = await self._pages(row)
         if row.payload is None:
             return {"stored": False}
         try:
             _, state, reminders = self._store.codec.unpack_stored(row.payload, for_migration=True)
+            for page in pages.values():
+                reminders += self._store.codec.unpack_stored(page, for_migration=True)
             described = [_describe(Reminder.from_parts(parts)) for parts in reminders]
             content = json.dumps(_plain({"state": state, "reminders": described}))
         except (CodecError, TypeError, ValueError, RecursionError) as error:
@@ -77,8 +82,15 @@ class StoredActor:
                     await asyncio.sleep(POLL_INTERVAL)
             row = await self._claim()
             if row.payload is not None:
-                await self._store.write(Write(self._row, row.ver, os.urandom(16), row.schema, None))
+                items = tuple((key, None) for key in await self._pages(row))
+                await self._store.write(Write(self._row, row.ver, os.urandom(16), row.schema, None, items=items))
         return {"deleted": row.payload is not None}
+
+    async def _pages(self, row: Claimed) -> dict[str, bytes]:
+        """Return the row's pages of reminders, by key."""
+        if (paged := pages_of(row.payload)) is None:
+            return {}
+        return {key: page async for key, page in ReminderPages(paged[1]).stored(self._store.item_store(), self._row)}
 
     @contextlib.asynccontextmanager
     async def _held(self) -> AsyncGenerator[DurableCell | None]:
@@ -99,7 +111,8 @@ class StoredActor:
         host, view = self._host, self._host.kinds.view
         is_owner = host.kinds.owner_or_none(self._kind, self._key) == host.node_id
         may_claim = is_owner and monotonic() < host.gate.until_monotonic
-        claimed = await self._store.claim(self._row, view.lineage, view.number) if view and may_claim else None
+        actor = self._kind.actor
+        claimed = await self._store.claim(actor, self._row, view.lineage, view.number) if view and may_claim else None
         if claimed is None:
             raise self._refusal("the node does not own it at the moment; try again")
         return claimed

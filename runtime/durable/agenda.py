@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
+from collections.abc import Container
 from typing import Any, TypeVar
 
 K = TypeVar("K")
@@ -48,6 +49,18 @@ class Agenda(dict[K, list[Any]]):
         while self._heap[0][2] is None:
             heapq.heappop(self._heap)
         time: float = self._heap[0][0]
+        return time
+
+    def earliest_except(self, excluded: Container[K]) -> float:
+        """Return the earliest time of the other keys. Only the heap's entries above them are visited."""
+        time, places = math.inf, [0] if self else []
+        while places:
+            if (place := places.pop()) < len(self._heap):
+                its_time, _, key = self._heap[place]
+                if key is None or key in excluded:
+                    places += 2 * place + 1, 2 * place + 2
+                else:
+                    time = min(time, its_time)
         return time
 
     def take(self, now: float) -> K | None:

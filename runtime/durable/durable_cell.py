@@ -52,10 +52,12 @@ from ..stores import Claimed, Reply, Write, Written
 from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
 from .read_guard import ReadGuard
+from .reminder_pages import ReminderPages
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from .reminders import Reminders
+from .row_format import pages_of, with_reminders
 from .row_names import reply_key
-from .transaction import Transaction
+from .transaction import ItemChanges, Transaction
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -70,6 +72,9 @@ RETRY = 0.25
 
 VIEW_WAIT = 1.0
 """Seconds to wait for a newer view when the row was claimed under one."""
+
+SLICED_STATE = 128 << 10
+"""The encoded size in bytes above which a state is checked for changes in slices."""
 
 Stored = tuple[Any, ReminderTable]
 
@@ -121,7 +126,7 @@ class DurableCell(Cell):
         self._background_ver = -1
         """The row's version when a handler's task last ran outside a transaction."""
         self.last_saved = b""
-        """The encoded state as of the last save, or of the start."""
+        """The encoded state, without reminders, as of the last save, or of the start."""
         self._is_stored = False
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
@@ -165,9 +170,9 @@ class DurableCell(Cell):
         while self.retiring is None:
             view = self.host.kinds.view
             assert view is not None, "messages come with the first view"
-            claimed = await self._node_store.claim(self._row, view.lineage, view.number)
+            claimed = await self._node_store.claim(self.kind.actor, self._row, view.lineage, view.number)
             if claimed is not None:
-                return claimed
+                return await self._load_pages(claimed)
             if monotonic() > end:
                 raise StaleActivation(
                     f"the owner of a view newer than view {view.number} of node {self.host.node_id} has claimed it, "
@@ -176,6 +181,20 @@ class DurableCell(Cell):
                 )
             await self.host.wait_for_view(VIEW_WAIT)
         return None
+
+    async def _load_pages(self, claimed: Claimed) -> Claimed:
+        """Load the row's pages of reminders, if it has any. Return the row without its reference to them."""
+        self.reminders.pages = None
+        if (paged := pages_of(claimed.payload)) is None:
+            return claimed
+        state, prefix, count = paged
+        store, pages = self._node_store, ReminderPages(prefix)
+        try:
+            self.reminders.known = await pages.load(store.item_store(), self._row, count, store.codec)
+        except (CodecError, TypeError, ValueError) as error:
+            raise self._undecodable(error) from error
+        self.reminders.pages = pages
+        return Claimed(claimed.ver, claimed.schema, state)
 
     def _next_epoch(self) -> int:
         assert self._claimed is not None, "an actor is made after its row was claimed"
@@ -198,9 +217,12 @@ class DurableCell(Cell):
             durable.state, self.reminders.known = durable.initial_state(), NO_REMINDERS
             self._node_store.find_former_names(self.kind.actor)
         else:
-            durable.state, self.reminders.known = self._unpacked(claimed.payload, claimed.schema, durable)
+            durable.state, in_row = self._unpacked(claimed.payload, claimed.schema, durable)
+            if self.reminders.pages is None:
+                self.reminders.known = in_row
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self._packed(durable)
+        self._encode_reminders()
         self.reminders.saved()
 
     async def _run_on_start(self, actor: Actor) -> None:
@@ -254,46 +276,57 @@ class DurableCell(Cell):
             begun = Raised(classify_error(self, message, error))
         else:
             if yielded is DONE and not (self.cancelling or transaction.has_effects or transaction.is_deleting):
-                ended = self._save_now(runner, actor)
+                ended = self._save_now(runner, actor, transaction.items)
                 if ended is not NOT_NOW:
                     return ended
             begun = Suspended(runner, yielded)
         runner.give(partial(self._drain, begun))
         return SUSPENDED
 
-    def _save_now(self, runner: Runner, actor: Actor) -> Any:
+    def _save_now(self, runner: Runner, actor: Actor, items: ItemChanges) -> Any:
         """Save an inline turn whose handler has returned.
 
         Returns:
             The same as `run_now`; `NOT_NOW` if the runner must do the save.
         """
         begin = self._node_store.begin
-        if begin is None or runner.is_woken:
+        if begin is None or runner.is_woken or len(self.last_saved) > SLICED_STATE:
             return NOT_NOW
         try:
-            payload = self._packed(actor)  # type: ignore[arg-type]
-            write = None if payload == self.last_saved else self._next_write(payload)
+            state = self._packed(actor)  # type: ignore[arg-type]
+            has_changed = state != self.last_saved
+            if self.reminders.known is not NO_REMINDERS:
+                if self.reminders.outgrow_row:
+                    return NOT_NOW
+                has_changed |= self._encode_reminders()
+            write = self._next_write(state, items) if has_changed or items else None
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # the runner hits the same error and reports it
         if write is None:
             return self.finish_inline(runner)
-        saving = InlineSave(self, runner, write)
+        saving = InlineSave(self, runner, write, state)
         self.is_saving = True
         begin(write, saving)
         return saving.inline_result()
 
-    def saved(self, write: Write) -> None:
+    def saved(self, write: Write, state: bytes) -> None:
         """Record that an inline save was committed."""
         self.is_saving = False
         self._ver += 1
-        self.last_saved, self._is_stored = cast("bytes", write.payload), True
+        self._written(write, state)
         self._node_store.saved()
 
-    async def finish_save(self, write: Write, first: Awaitable[Written]) -> None:
-        """Finish an inline save in the runner. `first` is the result of its first attempt."""
+    async def finish_save(self, write: Write, state: bytes, first: Awaitable[Written] | None = None) -> None:
+        """Commit the write of an encoded state; see `commit`."""
         await self.commit(write, first)
-        self.last_saved, self._is_stored = cast("bytes", write.payload), True
-        self.reminders.saved()
+        self._written(write, state)
+        if self.transaction is not None:
+            self.transaction.items = ()
+
+    def _written(self, write: Write, state: bytes) -> None:
+        self.last_saved, self._is_stored = state, write.payload is not None
+        if self.reminders.known is not NO_REMINDERS:
+            self.reminders.written()
 
     def finish_inline(self, runner: Runner) -> Any:
         """End a saved inline turn and return the handler's result."""
@@ -390,34 +423,48 @@ class DurableCell(Cell):
 
     async def _save(self, transaction: Transaction, reply: Reply | None = None) -> None:
         """Write the state if it has changed, then release the turn's effects."""
+        reminders = self.reminders
+        is_same = len(self.last_saved) > SLICED_STATE and await self._is_unchanged(transaction)
+        if reminders.outgrow_row and await self._node_store.allows_reminder_pages(self._row):
+            reminders.pages = ReminderPages()
         if transaction.spoiled_by is not None:
             raise self._failure(
                 f"{self.name}: the turn is undone, because the read_only handler {transaction.spoiled_by} changed the "
                 f"state during it. The call can be made again"
             )
-        payload = self._packed(self.actor)  # type: ignore[arg-type]
-        is_deletion = transaction.is_deleting and payload == self._initial()
-        if is_deletion or payload != self.last_saved or reply is not None:
-            await self._write(None if is_deletion else payload, reply)
-            self.last_saved, self._is_stored = payload, not is_deletion
+        state = self.last_saved if is_same else self._packed(self.actor)  # type: ignore[arg-type]
+        has_changed = state != self.last_saved
+        if len(state) > SLICED_STATE:
+            self._form.writers[transaction.turn[2][0].name] = has_changed
+        is_deletion = transaction.is_deleting and not reminders.known and state == self._initial()
+        if self._encode_reminders() or has_changed or is_deletion or transaction.items or reply is not None:
+            write = self._next_write(state, transaction.items, reply)
+            await self.finish_save(write._replace(payload=None) if is_deletion else write, state)
         transaction.is_deleting = False
-        self.reminders.saved()
+        reminders.saved()
         if transaction.has_effects:
             await transaction.release()
 
-    async def _write(self, payload: bytes | None, reply: Reply | None) -> None:
-        """Write a state and a reply to the row; see `commit` for errors."""
-        await self.commit(self._next_write(payload, reply))
+    async def _is_unchanged(self, transaction: Transaction) -> bool:
+        """Compare a large state with the last save, unless the handler has probably changed it."""
+        if self._form.writers.get(transaction.turn[2][0].name):
+            return False
+        return await self._form.packs_to(cast("DurableActor[Any]", self.actor).state, self.last_saved)
 
-    def _next_write(self, payload: bytes | None, reply: Reply | None = None) -> Write:
-        """Return the write of a state, and of a reply to remember.
+    def _next_write(self, state: bytes, items: ItemChanges, reply: Reply | None = None) -> Write:
+        """Return the write of an encoded state, the reminders, changed items, and a reply to remember.
 
         Raises:
             StoreError: If the state is too large.
         """
-        if payload is not None and len(payload) > self._node_store.max_state_bytes:
+        payload, size, due = state, len(state), None
+        if self.reminders.known is not NO_REMINDERS:
+            payload, pages = self.reminders.plan_write(state, self._node_store)
+            size = max([len(payload), *(len(page) for _, page in pages if page)])
+            items, due = items + pages, self.reminders.due()
+        if size > self._node_store.max_state_bytes:
             raise self._failure(
-                f"{self.name}: its state of {len(payload)} bytes is not stored: "
+                f"{self.name}: its state of {size} bytes is not stored: "
                 f"NodeConfig(max_state_bytes={self._node_store.max_state_bytes}) is the most; keep less in one actor, "
                 f"or raise it"
             )
@@ -426,14 +473,11 @@ class DurableCell(Cell):
             self._replies_since_prune += 1
             if self._replies_since_prune >= KEEP_ROUND:
                 self._replies_since_prune, keep = 0, REMEMBERED_MAX
-        if payload == self.last_saved and not self._is_stored:
-            payload = None  # only the reply is new; the state is still the initial one
-        due = self.reminders.due()
+        stored = payload if self._is_stored or payload != self.last_saved else None  # an initial state is not stored
         replies = () if reply is None else (reply,)
         self._operation += 1
-        return Write(
-            self._row, self._ver, self._operation.to_bytes(16, "big"), self._form.schema, payload, due, replies, keep
-        )
+        op_id = self._operation.to_bytes(16, "big")
+        return Write(self._row, self._ver, op_id, self._form.schema, stored, due, replies, keep, items)
 
     async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
         """Commit a write. `first` is the result of the first attempt, if that was already started.
@@ -483,7 +527,8 @@ class DurableCell(Cell):
         """Return the row as of the last save, or None if only the store knows it."""
         if self.actor is None or self._is_stale:
             return None
-        return Claimed(self._ver, self._form.schema, self.last_saved if self._is_stored else None)
+        payload = with_reminders(self.last_saved, self.reminders.known.committed())
+        return Claimed(self._ver, self._form.schema, payload if self._is_stored else None)
 
     def restore(self, payload: bytes) -> None:
         """Roll back to `last_saved`, or to a `snapshot` that was taken since then outside a transaction."""
@@ -491,11 +536,10 @@ class DurableCell(Cell):
             return  # the actor never started, or is about to end
         actor = cast("DurableActor[Any]", self.actor)
         try:
-            reminders = self.reminders.known
-            reminders.roll_back(self._node_store.codec.unpack_stored)
-            actor.state, _ = self._unpacked(self._form.without_reminders(payload, reminders), self._form.schema, actor)
+            self.reminders.roll_back(self._node_store)
+            actor.state, _ = self._unpacked(payload, self._form.schema, actor)
             if payload == self.last_saved:
-                self.last_saved = self._packed(actor)  # sets and reminders may have another order now
+                self.last_saved = self._packed(actor)  # sets may have another order now
         except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
             self._is_stale = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
@@ -524,14 +568,22 @@ class DurableCell(Cell):
     # ---- encoding --------------------------------------------------------------------------------
 
     def _packed(self, actor: DurableActor[Any]) -> bytes:
-        """Encode the state and the reminders; errors name this actor."""
+        """Encode the state; errors name this actor."""
         try:
-            return self._form.pack(actor.state, self.reminders.known)
+            return self._form.pack(actor.state)
         except (CodecError, TypeError) as error:
             raise type(error)(f"{self.name}: its state cannot be stored: {error}") from error
 
+    def _encode_reminders(self) -> bool:
+        """Encode the reminders that were set, and return whether any differs from the last save."""
+        known = self.reminders.known
+        try:
+            return known is not NO_REMINDERS and bool(known.changes(self._node_store.codec.pack))
+        except CodecError as error:
+            raise CodecError(f"{self.name}: the arguments of a reminder cannot be stored: {error}") from error
+
     def _initial(self) -> bytes:
-        return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state(), NO_REMINDERS)
+        return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state())
 
     def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> Stored:
         """Decode the state and the reminders, or raise a `StoreError` that names this actor."""
@@ -540,10 +592,13 @@ class DurableCell(Cell):
         except StoreError as error:
             raise self._failure(f"{self.name}: {error.args[0]}") from error
         except (CodecError, TypeError, ValueError) as error:
-            raise self._failure(
-                f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
-                f"repair or delete the row in the store (`ringcast state delete`)"
-            ) from error
+            raise self._undecodable(error) from error
+
+    def _undecodable(self, error: Exception) -> StoreError:
+        return self._failure(
+            f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
+            f"repair or delete the row in the store (`ringcast state delete`)"
+        )
 
     def _failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
         """Return an error about this actor's state."""
@@ -563,13 +618,15 @@ class DurableCell(Cell):
         """See `Context.save`."""
         await self._save(self._open("save()"))
 
-    async def save_items(self, items: tuple[tuple[str, bytes | None], ...]) -> None:
+    def stage_items(self, items: ItemChanges) -> None:
+        """Change items of the row with the running turn's save."""
+        self._open("save()").items += items
+
+    async def save_items(self, items: ItemChanges) -> None:
         """Save the state now, in one write with changes to the row's items; see `commit` for errors."""
-        self._open("save()")
-        payload = self._packed(self.actor)  # type: ignore[arg-type]
-        write = self._next_write(payload)._replace(items=items)
-        await self.commit(write)
-        self.last_saved, self._is_stored = payload, write.payload is not None
+        staged = self._open("save()").items
+        state = self._packed(self.actor)  # type: ignore[arg-type]
+        await self.finish_save(self._next_write(state, staged + items), state)
         self.reminders.saved()
 
     async def delete_state(self) -> None:

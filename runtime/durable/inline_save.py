@@ -24,13 +24,14 @@ __all__ = ["InlineSave", "Raised"]
 class InlineSave:
     """One pending save: a callback for the store, and an awaitable for the runner if it is woken."""
 
-    __slots__ = ("_answer", "_cell", "_is_begun", "_runner", "_value", "_write")
+    __slots__ = ("_answer", "_cell", "_is_begun", "_runner", "_state", "_value", "_write")
 
-    def __init__(self, cell: DurableCell, runner: Runner, write: Write) -> None:
+    def __init__(self, cell: DurableCell, runner: Runner, write: Write, state: bytes) -> None:
         """Reserve the runner, which holds the handler's result, until the write completes."""
         self._cell = cell
         self._runner = runner
         self._write = write
+        self._state = state
         self._answer: asyncio.Future[Written] | None = None
         """The write's result, which the runner awaits once it is woken."""
         self._is_begun = False
@@ -54,7 +55,7 @@ class InlineSave:
         assert cell.current is not None, "the saved turn is the running turn"
         if written is not None and written.outcome is Outcome.COMMITTED and not transaction.has_effects:
             sink, number = cell.current[3], cell.current[4]
-            cell.saved(self._write)
+            cell.saved(self._write, self._state)
             value = cell.finish_inline(runner)
             if not self._is_begun:
                 self._value = value
@@ -76,7 +77,7 @@ class InlineSave:
     def __await__(self) -> Generator[Any, Any, Any]:
         """Wait for the save; return the handler's value."""
         assert self._answer is not None, "the runner was woken"
-        yield from self._cell.finish_save(self._write, self._answer).__await__()
+        yield from self._cell.finish_save(self._write, self._state, self._answer).__await__()
         value, self._runner.value = self._runner.value, None
         return value
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import chain
@@ -57,6 +56,9 @@ PAGE = 500
 
 PRUNE_INTERVAL = 3600.0
 """Seconds between deletions of expired replies."""
+
+ITEMS_RETRY = 600.0
+"""Seconds before a store that could not read items is tried again for pages of reminders."""
 
 _FIRST_WAIT, _LONGEST_WAIT = 0.1, 2.0
 
@@ -112,6 +114,7 @@ class NodeStore:
         """The tasks that maintain the registrations."""
         self._hosted: frozenset[str] = frozenset()
         self._is_other = False
+        self._no_items_until = 0.0
         self._forms: dict[ActorType, tuple[str, RowFormat]] = {}
         self._searched: set[ActorType] = set()
         """The classes that were passed to `find_former_names`."""
@@ -275,9 +278,9 @@ class NodeStore:
         if too_long:
             self._log.warning("keys that are stored as digests cannot be listed", actor_class=name, count=too_long)
 
-    async def claim(self, row: str, lineage: str, view: int) -> Claimed | None:
+    async def claim(self, actor: ActorType, row: str, lineage: str, view: int) -> Claimed | None:
         """Call `Store.claim`; see `_store_for` for further errors."""
-        store = await self._store_for(json.loads(row)[0])
+        store = await self._store_for(self._known(actor)[0])
         try:
             claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
         except StoreError as error:
@@ -313,6 +316,18 @@ class NodeStore:
         """Return the store, to read the items of a claimed row; see `with_items`."""
         assert self._made is not None, "a claim has opened the store"
         return with_items(self._made)
+
+    async def allows_reminder_pages(self, row: str) -> bool:
+        """Return whether the store keeps items, and no member is of release 0.1, which could not read them."""
+        if monotonic() < self._no_items_until or not all(one.features for one in self._host.kinds.members.values()):
+            return False
+        try:
+            await self.item_store().items(row, None, 1)
+        except (StoreError, ConfigError) as error:
+            self._no_items_until = monotonic() + ITEMS_RETRY
+            self._log.warning("each save of an actor writes all its reminders", row=row, error=str(error))
+            return False
+        return True
 
     @property
     def successes(self) -> int:

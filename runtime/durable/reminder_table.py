@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -93,66 +93,80 @@ class ReminderTable(dict[str, Reminder]):
     Attributes:
         by_due: All names.
         unfired: The names that were not yet taken to be fired.
+        encodings: The stored form of each reminder, as of the last call of `changes`.
     """
 
-    __slots__ = ("_changed", "_encoded", "_joined", "_replaced", "by_due", "unfired")
+    __slots__ = ("_replaced", "_touched", "by_due", "encodings", "unfired")
 
     def __init__(self, reminders: Iterable[Reminder] = ()) -> None:
         """Index the reminders."""
         self.by_due: Agenda[str] = Agenda()
         self.unfired: Agenda[str] = Agenda()
-        self._encoded: dict[str, bytes] = {}
-        self._changed: set[str] = set()
-        self._joined: bytes | None = None
+        self.encodings: dict[str, bytes] = {}
+        self._touched: dict[str, None] = {}
+        """The names that were set or deleted since `encodings` was updated."""
         self._replaced: dict[str, bytes | None] = {}
-        """The encoding at the last `commit` of each reminder that has changed since; None for a new one."""
+        """The committed value of each entry of `encodings` that has changed since; None for a new one."""
         for reminder in reminders:
             self[reminder.name] = reminder
 
     def __setitem__(self, name: str, reminder: Reminder) -> None:
         """Add or replace a reminder."""
         super().__setitem__(name, reminder)
-        self._replaced.setdefault(name, self._encoded.get(name))
         self.by_due.put(name, reminder.due)
         self.unfired.put(name, reminder.due)
-        self._changed.add(name)
-        self._encoded[name], self._joined = b"", None
+        self._touched[name] = None
 
     def __delitem__(self, name: str) -> None:
         """Remove a reminder."""
         super().__delitem__(name)
         self.by_due.discard(name)
         self.unfired.discard(name)
-        self._changed.discard(name)
-        self._replaced.setdefault(name, self._encoded.pop(name))
-        self._joined = None
+        self._touched[name] = None
+
+    def changes(self, pack: Callable[[object], bytes]) -> dict[str, bytes | None]:
+        """Return the encoding of each reminder that differs from the last `commit`; None if it was removed."""
+        encodings = self.encodings
+        for name in self._touched:
+            self._replaced.setdefault(name, encodings.get(name))
+            if name in self:  # packed at its depth in the row, so that the codec's nesting limit applies
+                encodings[name] = pack([[self[name].parts()]])[2:]
+            else:
+                encodings.pop(name, None)
+        self._touched.clear()
+        return {name: new for name, old in self._replaced.items() if (new := encodings.get(name)) != old}
 
     def commit(self) -> None:
-        """Make the table, which must have been `encoded`, the target of later rollbacks."""
+        """Make the table as of the last call of `changes` the target of later rollbacks."""
         self._replaced.clear()
 
     def roll_back(self, unpack: Callable[[bytes], Any]) -> None:
         """Undo the changes since the last `commit`, including those that a handler made to a tick's arguments."""
-        for name, encoded in list(self._replaced.items()):
+        for name, encoded in ({name: self.encodings.get(name) for name in self._touched} | self._replaced).items():
             if encoded is not None:
                 self[name] = Reminder.from_parts(unpack(encoded))
-                self._encoded[name] = encoded
-                self._changed.remove(name)
-            elif name in self:
-                del self[name]
+                self.encodings[name] = encoded
+            else:
+                self.encodings.pop(name, None)
+                if name in self:
+                    del self[name]
+        self._touched.clear()
         self.commit()
 
     def encoded(self, pack: Callable[[object], bytes]) -> bytes:
         """Return the stored forms as one msgpack array."""
-        if self._joined is None:
-            for name in self._changed:  # packed at its depth in the row, so that the codec's nesting limit applies
-                self._encoded[name] = pack([[self[name].parts()]])[2:]
-            self._changed.clear()
-            self._joined = _ARRAY_32 + len(self).to_bytes(4, "big") + b"".join(self._encoded.values())
-        return self._joined
+        self.changes(pack)
+        return array_of(self.encodings.values())
+
+    def committed(self) -> bytes:
+        """Return the stored forms as of the last `commit`, as one msgpack array."""
+        return array_of([encoded for encoded in (self.encodings | self._replaced).values() if encoded is not None])
 
 
-_ARRAY_32 = b"\xdd"
+def array_of(encodings: Collection[bytes]) -> bytes:
+    """Join encoded values to a msgpack array."""
+    return b"\xdd" + len(encodings).to_bytes(4, "big") + b"".join(encodings) if encodings else b"\x90"
+
 
 NO_REMINDERS = ReminderTable()
 """Shared by all actors without reminders, and never changed."""

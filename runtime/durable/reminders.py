@@ -21,11 +21,15 @@ from ringcast.clock import monotonic
 
 from ..activation.envelope import Envelope
 from .agenda import Agenda
+from .reminder_pages import IN_ROW_MAX, ReminderPages
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
+from .row_format import with_pages, with_reminders
 
 if TYPE_CHECKING:
     from .alarms import Alarms
     from .durable_cell import DurableCell
+    from .node_store import NodeStore
+    from .transaction import ItemChanges
 
 __all__ = ["Reminders"]
 
@@ -54,17 +58,19 @@ class Reminders:
 
     Attributes:
         known: The reminders, by name.
+        pages: Where they are stored, if not in the row.
         ticks: The queued or running tick of each reminder, by name.
         failures: The reminders whose last tick failed or could not be fired, by name.
     """
 
-    __slots__ = ("_alarms", "_cell", "_is_armed", "_pauses", "failures", "known", "ticks")
+    __slots__ = ("_alarms", "_cell", "_is_armed", "_pauses", "failures", "known", "pages", "ticks")
 
     def __init__(self, cell: DurableCell, alarms: Alarms) -> None:
         """Start with no reminders."""
         self._cell = cell
         self._alarms = alarms
         self.known = NO_REMINDERS
+        self.pages: ReminderPages | None = None
         self.ticks: dict[str, Envelope] = {}
         self.failures: dict[str, Failure] = {}
         self._pauses: Agenda[str] = Agenda()
@@ -77,8 +83,41 @@ class Reminders:
 
     def due_again(self) -> float | None:
         """Return the earliest firing time in Unix seconds, allowing for retry pauses."""
-        pauses = self._pauses
-        return min((pauses[name][0] if name in pauses else one.due for name, one in self.known.items()), default=None)
+        known, pauses = self.known, self._pauses
+        if not pauses or not known:
+            return self.due()
+        times = [pauses[name][0] for name in pauses if name in known]
+        return min([known.by_due.earliest_except(pauses), *times])
+
+    @property
+    def outgrow_row(self) -> bool:
+        """Whether the reminders are in the row, and should move to pages."""
+        return self.pages is None and len(self.known) > IN_ROW_MAX
+
+    def plan_write(self, state: bytes, store: NodeStore) -> tuple[bytes, ItemChanges]:
+        """Return the payload and the item changes that store the reminders with an encoded state."""
+        known, pages, pack = self.known, self.pages, store.codec.pack
+        if pages is None:
+            return with_reminders(state, known.encoded(pack)), ()
+        if len(known) <= IN_ROW_MAX // 2:
+            payload = with_reminders(state, known.encoded(pack))
+            if len(payload) <= store.max_state_bytes:
+                return payload, pages.plan_removal()
+        return with_pages(state, pages.prefix, len(known)), pages.plan(known, pack)
+
+    def written(self) -> None:
+        """Record that the last planned write was committed."""
+        self.known.commit()
+        if self.pages is not None:
+            self.pages.commit()
+            if self.pages.is_empty:
+                self.pages = None
+
+    def roll_back(self, store: NodeStore) -> None:
+        """Undo the changes since the last write."""
+        self.known.roll_back(store.codec.unpack_stored)
+        if self.pages is not None and self.pages.is_empty:
+            self.pages = None
 
     def keep(self, reminder: Reminder) -> None:
         """Add or replace a reminder. An identical repeating one keeps its due time, even under a handler's alias."""

@@ -1,38 +1,66 @@
-"""The payload of a durable actor's row: ``[format version, state, reminders]``, encoded with the store's codec."""
+"""The payload of a durable actor's row: ``[format version, state, reminders]``, encoded with the store's codec.
+
+If the reminders are in pages (`reminder_pages`), their list is empty and the version is a text that refers to them.
+Release 0.1 cannot read pages. It refuses such a row, quotes that text in its error, and writes nothing over it.
+"""
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
 
+from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
     from .state_format import Migrates, StateForm
 
-__all__ = ["RowFormat"]
+__all__ = ["RowFormat", "pages_of", "with_pages", "with_reminders"]
 
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
 
 _EMPTY: list[Any] = []
+_START = bytes([0x93, FORMAT])
+_PAGED = re.compile(rb"\x93\xd9.2, with (\d+) reminders in the items (reminders:[0-9a-f]+:)", re.DOTALL)
+
+
+def with_reminders(state: bytes, reminders: bytes) -> bytes:
+    """Put an encoded array of reminders into the result of `RowFormat.pack`."""
+    return state[:-1] + reminders
+
+
+def with_pages(state: bytes, prefix: str, count: int) -> bytes:
+    """Put a reference to pages of reminders into the result of `RowFormat.pack`."""
+    version = f"2, with {count} reminders in the items {prefix}".encode()
+    return bytes([0x93, 0xD9, len(version)]) + version + state[len(_START) :]
+
+
+def pages_of(payload: bytes | None) -> tuple[bytes, str, int] | None:
+    """Return the arguments with which `with_pages` made a payload; None for any other payload."""
+    if payload is None or (found := _PAGED.match(payload)) is None:
+        return None
+    return _START + payload[found.end() :], found[2].decode(), int(found[1])
 
 
 class RowFormat:
     """Encodes and decodes the rows of one durable class."""
 
-    __slots__ = ("_codec", "_form", "schema")
+    __slots__ = ("_codec", "_form", "schema", "writers")
 
     def __init__(self, codec: Codec, form: StateForm) -> None:
         """Combine the store's codec with the stored form of the class's state."""
         self._codec = codec
         self._form = form
         self.schema = form.schema
+        self.writers: dict[str, bool] = {}
+        """For each handler, whether its last call on a large state changed it."""
 
-    def pack(self, state: Any, reminders: ReminderTable) -> bytes:
-        """Encode a state and its reminders.
+    def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS) -> bytes:
+        """Encode a state, by default without reminders.
 
         Raises:
             CodecError: If a value cannot be encoded. The message gives its path within the state.
@@ -42,13 +70,17 @@ class RowFormat:
         try:
             content = self._form.content(state)
             row = self._codec.pack([FORMAT, content, _EMPTY])  # its last byte is the empty list
-            return row[:-1] + reminders.encoded(self._codec.pack) if reminders else row
+            return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
         except CodecError as error:
             raise type(error)(str(self._codec.explain(content, "self.state"))) from error
 
-    def without_reminders(self, payload: bytes, reminders: ReminderTable) -> bytes:
-        """Cut the reminders off a payload that `pack` made with them, in any order."""
-        return payload[: -len(reminders.encoded(self._codec.pack))] + self._codec.pack(_EMPTY) if reminders else payload
+    async def packs_to(self, state: Any, packed: bytes) -> bool:
+        """Return whether ``pack(state) == packed``, without blocking the loop."""
+        try:
+            content = self._form.content(state)
+        except (CodecError, TypeError):
+            return False
+        return await encodes_to([FORMAT, content, _EMPTY], packed, self._codec.pack)
 
     def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, ReminderTable]:
         """Decode a state and its reminders. A malformed payload raises `CodecError`, `TypeError` or `ValueError`.

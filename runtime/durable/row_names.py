@@ -18,6 +18,8 @@ ROW_BYTES_MAX = 1500
 
 REPLY_BYTES_MAX = 1000
 
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
 
 def row_id(class_name: str, key: Any) -> str:
     """Return the name of an actor's row.
@@ -27,7 +29,7 @@ def row_id(class_name: str, key: Any) -> str:
         key: A key that `check_key` accepts, or the key of a spawned actor.
     """
     parts = [class_name, _plain(key)]
-    text = json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
+    text = f"[{_encode(class_name)},{key if type(key) is int else _encode(parts[1])}]"  # a list is much slower
     try:
         if len(text.encode()) <= ROW_BYTES_MAX:
             return text

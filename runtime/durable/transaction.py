@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 __all__ = ["Transaction"]
 
 Effect = Callable[[], Awaitable[None] | None]
+ItemChanges = tuple[tuple[str, bytes | None], ...]
+"""See `Write.items`."""
 
 
 class Transaction:
@@ -32,15 +34,17 @@ class Transaction:
     Attributes:
         turn: The running turn.
         is_deleting: Whether the save deletes the state, unless the turn changes it again.
+        items: Changes to the row's items, which the next save writes.
         spoiled_by: A `read_only` handler that changed the state during the turn, which then must not be saved.
     """
 
-    __slots__ = ("_effects", "is_deleting", "spoiled_by", "turn")
+    __slots__ = ("_effects", "is_deleting", "items", "spoiled_by", "turn")
 
     def __init__(self, turn: Turn) -> None:
         """Start with no effects."""
         self.turn = turn
         self.is_deleting = False
+        self.items: ItemChanges = ()
         self.spoiled_by: str | None = None
         self._effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
 
