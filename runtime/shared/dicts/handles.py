@@ -7,15 +7,18 @@ import hashlib
 import inspect
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from ringcast.errors import Unreachable
 
+from ....actors.actor import actor_type
 from ....actors.dicts import Cache, Dict
 from ....actors.keys import plain_key
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.turn import running_turn
-from ....actors.verbs import submit, using
+from ....actors.verbs import using
 from ...stores.interfaces import settle
 from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .cache_parts import CachePart, Caches
@@ -23,12 +26,14 @@ from .functions import CodeMissing, Function, pack_functions
 from .parts import PARTS, DictPart, Part
 
 if TYPE_CHECKING:
+    from ....actors.ref import ActorRef
     from ..shared import Shared
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 _MISSING = object()
+_SET = actor_type(DictPart).messages["set"]
 
 CHUNK, CHUNK_BYTES = 1000, 1 << 20
 """The values and bytes at which `set_many` starts another write."""
@@ -52,12 +57,17 @@ class DictHandle(Handle, Dict[Any, Any]):
         self._parts: dict[int, Part] = {}
         self._limits: tuple[float | None, int] | None = None
         self._with_modules = False
-        self._gathered: dict[int, tuple[dict[str, bytes], list[asyncio.Future[None]]]] = {}
-        """By part, the sets of this loop iteration and their callers. They share a write."""
+        self._gathered: dict[int, tuple[list[str | bytes], list[asyncio.Future[None]]]] = {}
+        """By part, the keys and values that were set in this loop iteration, and their callers. They share a write."""
+        self._setting = 0
+        """The number of small sets in progress."""
+        self._is_serial = False
+        """Whether the last set had no other beside it. The next is then sent without waiting for others."""
 
     def _part(self, number: int) -> Part:
         if number in self._gathered:
-            self._send_gathered(number)  # so that no later call overtakes them
+            # No later call may overtake them, and they must not inherit the deadline of that call's turn.
+            Context().run(self._send_gathered, number)
         part = self._parts.get(number)
         if part is None:
             self._shared.require_member(self._what)
@@ -85,36 +95,53 @@ class DictHandle(Handle, Dict[Any, Any]):
 
     async def set(self, key: Any, value: Any) -> None:
         """See `Dict`."""
-        text, packed = key_text(key), self._pack(key, value)
+        text, packed = key_text(key), self._format.pack(value, plain_key(key))
         number = _number_of(text)
-        if self._limits is not None or running_turn() is not None or len(packed) > GATHER_BYTES:
-            await self._part(number).set_many({text: packed}, self._limits)  # a turn's call has the turn's deadline
+        if self._limits is not None or len(packed) > GATHER_BYTES:
+            await self._part(number).set_many({text: packed}, self._limits)
             return
-        loop = asyncio.get_running_loop()
-        if number not in self._gathered or len(self._gathered[number][0]) >= CHUNK:
-            self._part(number)
-            self._gathered[number] = {}, []
-            loop.call_soon(self._send_gathered, number)
-        values, callers = self._gathered[number]
-        values[text] = packed
-        callers.append(stored := loop.create_future())
-        await stored
+        is_alone = not self._setting
+        self._setting += 1
+        try:
+            if (is_alone and self._is_serial) or running_turn() is not None:  # a turn's call has the turn's deadline
+                await cast("DictPart", self._part(number)).set(text, packed)
+            else:
+                await self._gather(number, text, packed)
+        finally:
+            self._setting -= 1
+            self._is_serial = is_alone and not self._setting
+
+    def _gather(self, number: int, text: str, packed: bytes) -> asyncio.Future[None]:
+        """Add a value to its part's next write, and return a future for the outcome."""
+        stored: asyncio.Future[None] = self._shared.host.loop.create_future()
+        gathered = self._gathered.get(number)
+        if gathered is not None and len(gathered[1]) < CHUNK:
+            gathered[0].extend((text, packed))
+            gathered[1].append(stored)
+            return stored
+        self._part(number)
+        if not self._gathered:
+            asyncio.get_running_loop().call_soon(self._send_all)
+        self._gathered[number] = [text, packed], [stored]
+        return stored
+
+    def _send_all(self) -> None:
+        for number in list(self._gathered):
+            self._send_gathered(number)
 
     def _send_gathered(self, number: int) -> None:
-        if number not in self._gathered:
-            return
-        values, callers = self._gathered.pop(number)
-
-        def answer(error: Any) -> None:
-            for caller in callers:
-                settle(caller, None, error)
-
+        """Send a part's gathered sets. This does what `submit` does, without the cost of a task."""
+        arguments, callers = self._gathered.pop(number)
+        ref = cast("ActorRef", self._parts[number])
         try:
-            call = submit(self._parts[number].set_many, values, None)
+            call = ref._caller.ask(ref, _SET, tuple(arguments), {})
         except Exception as error:
-            answer(error)
+            _answer(callers, error)
         else:
-            call.add_done_callback(lambda _: answer(asyncio.CancelledError() if call.cancelled() else call.exception()))
+            if isinstance(call, tuple):
+                _answer(callers, None)
+            else:
+                cast("asyncio.Future[None]", call).add_done_callback(partial(_pass_on, callers))
 
     async def pop(self, key: Any, default: Any = None) -> Any:
         """See `Dict`."""
@@ -202,6 +229,15 @@ class DictHandle(Handle, Dict[Any, Any]):
         for number in range(PARTS):
             for packed in await self._with_code(self._part(number).filter, fn):
                 yield self._format.unpack(packed)
+
+
+def _answer(callers: list[asyncio.Future[None]], error: Any) -> None:
+    for caller in callers:
+        settle(caller, None, error)
+
+
+def _pass_on(callers: list[asyncio.Future[None]], call: asyncio.Future[None]) -> None:
+    _answer(callers, asyncio.CancelledError() if call.cancelled() else call.exception())
 
 
 def _number_of(text: str) -> int:

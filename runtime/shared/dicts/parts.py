@@ -9,7 +9,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ....actors.actor import Actor
 from ....actors.durable import DurableActor
@@ -17,12 +17,18 @@ from ....actors.messages import handler
 from ....actors.verbs import using
 from ...tasks.api import Tasks
 from ..items import PAGE, StoredItems
-from ..shared import shared_of
+from ..shared import cell_of, shared_of
 from .functions import load_functions, reduced, updated
 from .lru import Lru
 
+if TYPE_CHECKING:
+    from ...durable.durable_cell import DurableCell
+
 PARTS = 64
 """The parts of a dict. Stored data depends on it."""
+
+BUFFER_BYTES = 800
+"""Bytes of keys and values that a part buffers in its row. Above about 1,000, SQLite needs a second page for a row."""
 
 RECENT_BYTES = 256 << 10
 """Bytes of recently used values that a part of a dict keeps in memory."""
@@ -116,33 +122,66 @@ async def _paced(values: list[bytes]) -> AsyncIterator[bytes]:
 
 
 class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
-    """A part of a dict. Each value is an item of its row."""
+    """A part of a dict. Its values are items of its row.
+
+    Every save must write the row, for its version. So the latest small values are buffered in the state, where they
+    override the items, and move to the items together. Most sets then write one row instead of two. The buffer
+    holds them as Latin-1 text, because the codec takes several times as long for a state that contains bytes.
+    """
 
     def __init__(self) -> None:
         """Start with nothing in memory."""
         self._recent = Lru[str]()
+        """Values that were read from the items."""
+
+    def initial_state(self) -> dict[str, Any]:
+        """Start with an empty buffer."""
+        return {"buffer": {}}
 
     @cached_property
     def _items(self) -> StoredItems:
         return StoredItems(self)
 
+    def _in_memory(self, key: str) -> bytes | None:
+        buffered: str | None = self.state["buffer"].get(key)
+        return self._recent.get(key) if buffered is None else buffered.encode("latin-1")
+
+    def _buffered(self) -> dict[str, bytes]:
+        return {key: text.encode("latin-1") for key, text in self.state["buffer"].items()}
+
     async def get(self, key: str) -> bytes | None:
         """See `Part`. A recent value is returned without the work of a bulk read."""
-        return self._recent.get(key) or await super().get(key)
+        return self._in_memory(key) or await super().get(key)
 
     async def _read(self, keys: list[str]) -> dict[str, bytes]:
-        found = {key: value for key in keys if (value := self._recent.get(key)) is not None}
+        found = {key: value for key in keys if (value := self._in_memory(key)) is not None}
         if len(found) < len(keys):
             for key, value in (await self._items.find([key for key in keys if key not in found])).items():
                 found[key] = value
                 self._recent.set(key, value, RECENT_BYTES)
         return found
 
+    async def set(self, *keys_and_values: Any) -> None:
+        """Store small values, each after its key. Unlike a dict, such arguments need no copy in a local call."""
+        _ = self._items  # a store without items fails the first set, not a later one
+        buffer, size, parts = self.state["buffer"], 0, iter(keys_and_values)
+        for key in parts:
+            buffer[key] = next(parts).decode("latin-1")
+        for key, text in buffer.items():
+            size += len(key) + len(text)
+        if size > BUFFER_BYTES:
+            await self._write({}, None)
+
     async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
-        for key, value in changes.items():
+        items = self._items
+        for key, value in (self._buffered() | changes).items():
             self._recent.discard(key)
-            self._items.set(key, value)
-        await self._items.commit()
+            items.set(key, value)
+        self.state["buffer"].clear()
+        changed, items.changes = items.changes, {}
+        cast("DurableCell", cell_of(self)).stage_items(tuple(changed.items()))
 
     async def _values(self) -> list[bytes]:
-        return [value async for page in self._items.pages("") for _, value in page]
+        buffer = self._buffered()
+        stored = [value async for page in self._items.pages("") for key, value in page if key not in buffer]
+        return [*stored, *buffer.values()]

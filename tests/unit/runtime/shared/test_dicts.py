@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
@@ -148,3 +149,23 @@ async def test_a_read_is_repeated_when_its_node_is_lost() -> None:
         await c.node(0).run(lambda node: node.dict("counts", int).set_many({n: n for n in range(20)}))
         await c.power_off(1)
         assert await c.node(0).run(read) == list(range(20))
+
+
+@on_one_node
+async def test_buffered_and_stored_values_agree_with_a_plain_dict(node: Node) -> None:
+    values: Any = node.dict("values", bytes)
+    chance, model = random.Random(1), dict[int, bytes]()
+    part = values._locate(0)[0]
+    keys = [key for key in range(1000) if values._locate(key)[0] == part][:6]
+    for step in range(200):
+        key, action = chance.choice(keys), chance.random()
+        if action < 0.1:
+            assert await values.pop(key) == model.pop(key, None)
+        elif action < 0.2:
+            await node.stop(part)
+        else:
+            model[key] = chance.randbytes(chance.choice([0, 10, 10, 300, 300, 9000]))
+            await values.set(key, model[key])
+        assert await values.get_many(keys) == model
+        if step % 40 == 0:
+            assert sorted([item async for item in values.items()]) == sorted(model.items())
