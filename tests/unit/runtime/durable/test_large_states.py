@@ -8,7 +8,7 @@ from ringcast import DurableActor, Node
 from ringcast.runtime.durable.comparison import SLICE_BYTES, encodes_to
 
 
-class Archive(DurableActor[dict[str, Any]], name="test.Archive"):
+class Archive(DurableActor[dict[str, Any]], name="test.LargeArchive"):
     async def put(self, key: str, value: Any) -> None:
         self.state[key] = value
 

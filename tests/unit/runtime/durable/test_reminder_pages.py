@@ -19,10 +19,10 @@ from ringcast.runtime.durable.admin import StoredActor
 from ringcast.runtime.durable.agenda import Agenda
 from ringcast.runtime.stores import MemoryStore, Write, Written
 
-ROW, LATER = '["test.Diary",0]', 4e9
+ROW, LATER = '["test.PagedDiary",0]', 4e9
 
 
-class Diary(DurableActor[list[int]], name="test.Diary"):
+class Diary(DurableActor[list[int]], name="test.PagedDiary"):
     async def change(self, due: dict[int, float | None], fails: bool = False) -> None:
         for number, when in due.items():
             if when is None:
