@@ -25,7 +25,9 @@ FORMAT = 1
 
 _EMPTY: list[Any] = []
 _START = bytes([0x93, FORMAT])
-_PAGED = re.compile(rb"\x93\xd9.2, with (\d+) reminders in the items (reminders:[0-9a-f]+:)", re.DOTALL)
+_PAGED = re.compile(
+    rb"\x93\xd9.2, which needs a newer ringcast: (\d+) reminders in the items (reminders:[0-9a-f]+:)", re.DOTALL
+)
 
 
 def with_reminders(state: bytes, reminders: bytes) -> bytes:
@@ -35,7 +37,7 @@ def with_reminders(state: bytes, reminders: bytes) -> bytes:
 
 def with_pages(state: bytes, prefix: str, count: int) -> bytes:
     """Put a reference to pages of reminders into the result of `RowFormat.pack`."""
-    version = f"2, with {count} reminders in the items {prefix}".encode()
+    version = f"2, which needs a newer ringcast: {count} reminders in the items {prefix}".encode()
     return bytes([0x93, 0xD9, len(version)]) + version + state[len(_START) :]
 
 
