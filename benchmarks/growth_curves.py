@@ -397,7 +397,7 @@ CURVES = {
     "cancel": Curve(cancel),
     "cancel-queued": Curve(cancel_queued),
     "reminders-due": Curve(reminders_due, is_sliced=True),
-    "reminders": Curve(reminders_of_one, largest=10_000),  # each save writes all of them
+    "reminders": Curve(reminders_of_one),
     "large-state": Curve(large_state),
     "prune": Curve(prune, is_sliced=True, is_quick=False),
     "classes": Curve(classes, largest=10_000),
