@@ -1,6 +1,6 @@
 """Measure the cost of reports to a node: ``python -m benchmarks observing``.
 
-All times are CPU time of the event loop's thread, and medians. Exits with 1 if a goal is missed.
+All times are CPU time, and medians. Exits with 1 if a goal is missed.
 """
 
 from __future__ import annotations
@@ -9,10 +9,13 @@ import argparse
 import asyncio
 import gc
 from collections.abc import Awaitable, Callable
+from functools import partial
 from statistics import median
-from time import monotonic, thread_time
+from time import thread_time
 
 from ringcast import Actor, Node, NodeConfig, tell
+
+from .paired import Operation, percent_lost, relative_rate
 
 
 class Counter(Actor, name="observing:Counter", idle_after=None):
@@ -39,17 +42,9 @@ async def timed(work: Callable[[], Awaitable[object]], meanwhile: Callable[[], A
     return [median(map(sum, runs)), median(map(max, runs))]
 
 
-async def rate(node: Node, *, is_told: bool, is_observed: bool) -> float:
-    """Return the messages per CPU second during one second."""
-    counter, count, began, end = node.ref(Counter, 0), 0, thread_time(), monotonic() + 1
-    if is_observed:
-        await node._reports.report()
-    while monotonic() < end:
-        for _ in range(500):
-            await (tell(counter.add) if is_told else counter.add())
-        count += 500
+async def rate(node: Node, call: Operation, is_observed: bool) -> float:
     node._reports.stop()
-    return count / (thread_time() - began)
+    return await relative_rate(call, node._reports.report if is_observed else partial(asyncio.sleep, 0), batch=500)
 
 
 async def measure(rounds: int, actors: int) -> bool:
@@ -69,13 +64,10 @@ async def measure(rounds: int, actors: int) -> bool:
         assert max(row["mailbox"] for row in found["actors"]) == 4
 
     async with Node(cluster="observing", discovery=[], config=NodeConfig(drain_timeout=0.1)) as node:
-        for name, is_told in (("tells", True), ("asks", False)):
-            kept = [
-                await rate(node, is_told=is_told, is_observed=True)
-                / await rate(node, is_told=is_told, is_observed=False)
-                for _ in range(rounds)
-            ]
-            say(f"local {name} lost to a report each second", 100 * (1 - median(kept)), 2, "%")
+        add = node.ref(Counter, 0).add
+        for name, call in (("tells", lambda: tell(add)), ("asks", add)) if rounds else ():
+            lost, error = await percent_lost(partial(rate, node, call), rounds)
+            say(f"local {name} lost to a report each second (±{error:.1f})", lost, 2, "%")
         gc.disable()  # its pauses depend on the number of actors, not on reports
         for name, size, work, goals in (
             ("report", actors // 10, node._reports.report, (500, 2)),
@@ -93,7 +85,7 @@ async def measure(rounds: int, actors: int) -> bool:
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks observing", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--rounds", type=int, default=20, help="0 leaves out the rates")
     parser.add_argument("--actors", type=int, default=1_000_000)
     options = parser.parse_args(arguments)
     return 0 if asyncio.run(measure(options.rounds, options.actors)) else 1

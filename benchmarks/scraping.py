@@ -14,13 +14,17 @@ import re
 from collections.abc import AsyncIterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
-from statistics import median
-from time import monotonic, process_time, sleep
+from time import monotonic, sleep
 
 import psutil
 
 from ringcast import Actor, Node, Seeds, run, tell
+
+from .paired import Operation, percent_lost, relative_rate
+
+PARTS = ["accuracy", "cost", "blocked", "page", "churn"]
 
 Figure = tuple[str, float, float]
 """A description with its unit, the value, and the highest value that meets the goal."""
@@ -77,25 +81,16 @@ class Bench:
         shown = dict(re.findall(r'loop_seconds_total{actor_class="scraping:(\w+)\S+ (\S+)', scrapes.result()[0]))
         yield "error in loop times of 9 to 1, %", 100 * abs(float(shown["Heavy"]) / float(shown["Light"]) / 9 - 1), 20
 
-    async def rate(self, *, is_told: bool, is_scraped: bool) -> float:
+    async def rate(self, call: Operation, batch: int, is_scraped: bool) -> float:
+        """The other process gets an order in both cases, so that only the scrape differs."""
         self.node._reports.stop()
-        light = (self.node if is_told else self.caller).ref(Light, 0)
-        count, began, end = 0, process_time(), monotonic() + 1
-        scrapes = [self.get("/metrics")] if is_scraped else []
-        while monotonic() < end:
-            for _ in range(100):
-                await (tell(light.add) if is_told else light.add())
-            count += 100
-        await asyncio.gather(*scrapes)
-        return count / (process_time() - began)
+        return await relative_rate(call, lambda: self.get("/metrics", times=int(is_scraped)), batch=batch)
 
     async def cost(self, rounds: int) -> AsyncIterator[Figure]:
-        for name, told in (("local tells", True), ("remote asks", False)):
-            kept = [
-                await self.rate(is_told=told, is_scraped=True) / await self.rate(is_told=told, is_scraped=False)
-                for _ in range(rounds)
-            ]
-            yield f"{name} lost to a scrape each second, %", 100 * (1 - median(kept)), 2
+        local, remote = (node.ref(Light, 0).add for node in (self.node, self.caller))
+        for name, call, batch in (("local tells", lambda: tell(local), 500), ("remote asks", remote, 10)):
+            lost, error = await percent_lost(partial(self.rate, call, batch), rounds)
+            yield f"{name} lost to a scrape each second, % (±{error:.1f})", lost, 2
 
     async def blocked(self, seconds: int) -> AsyncIterator[Figure]:
         light = self.node.ref(Light, 0)
@@ -109,14 +104,18 @@ class Bench:
 
     async def open_page(self, seconds: int) -> AsyncIterator[Figure]:
         before, page = psutil.Process().memory_info().rss, self.get("/api/events", seconds // 2 + 1)
+        began, told = monotonic(), 0
         while not page.done():
             for key in range(100):
                 await tell(self.node.ref(Light, key).add)
-            await asyncio.sleep(0.009)
+            told += 100
+            await asyncio.sleep(began + told / 10_000 - monotonic())
         page.result()
         yield f"growth with the page open for {seconds} s, MB", (psutil.Process().memory_info().rss - before) / 1e6, 10
 
     async def churn(self) -> AsyncIterator[Figure]:
+        await self.get("/metrics")
+        await self.node.ref(Light, 0).add()
         before, _ = await self.get("/metrics", 2, 1.1)
         for key in range(100_000):
             await self.node.ref(Light, key).add()
@@ -124,31 +123,32 @@ class Bench:
         yield "new series after 100,000 keys", after.count("\n") - before.count("\n"), 0
 
 
-async def measure(outside: Executor, rounds: int, blocked: int, page: int) -> bool:
+async def judge(*parts: AsyncIterator[Figure]) -> bool:
+    """Print the figures, and return whether all meet their goals."""
     missed = 0
+    for part in parts:
+        async for what, value, goal in part:
+            missed += value > goal
+            print(f"{what:60}{value:8.1f}  goal {goal:g}{'  MISSED' * (value > goal)}", flush=True)
+    return not missed
+
+
+async def measure(outside: Executor, rounds: int, blocked: int, page: int, only: list[str]) -> bool:
     async with (
         Node(cluster="scraping", discovery=[], http="127.0.0.1:0") as node,
         Node(cluster="scraping", discovery=[Seeds([node.address])], hosts=[]) as caller,
     ):
         bench = Bench(node, caller, outside)
-        for part in (
-            bench.accuracy(),
-            bench.cost(rounds),
-            bench.blocked(blocked),
-            bench.open_page(page),
-            bench.churn(),
-        ):
-            async for what, value, goal in part:
-                missed += value > goal
-                print(f"{what:60}{value:8.1f}  goal {goal:g}{'  MISSED' * (value > goal)}", flush=True)
-    return not missed
+        parts = bench.accuracy(), bench.cost(rounds), bench.blocked(blocked), bench.open_page(page), bench.churn()
+        return await judge(*(parts[PARTS.index(name)] for name in only))
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks scraping", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=10)
-    parser.add_argument("--blocked", type=int, default=5, help="seconds for which the loop is blocked, up to 25")
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--blocked", type=int, default=20, help="seconds for which the loop is blocked, up to 25")
     parser.add_argument("--page", type=int, default=10, help="seconds for which the page is open; the goal is for 3600")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     options = parser.parse_args(arguments)
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as outside:
-        return 0 if run(measure(outside, options.rounds, options.blocked, options.page)) else 1
+        return 0 if run(measure(outside, options.rounds, options.blocked, options.page, options.only)) else 1

@@ -1,7 +1,8 @@
 """Upgrade three pods from the release to this checkout, block one, kill all, and roll back, all under load.
 
 Needs root, iproute2 and the repository's history. Exits with 1 if a call fails during the upgrade or the rollback, or
-if a write is lost at any time. The full run takes about three minutes.
+if a write is lost at any time. The full run takes about three minutes and needs an idle machine, because it also
+fails if a time misses its goal.
 """
 
 import argparse

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -50,9 +51,10 @@ class Scenario:
             await cluster.kill_all()
 
     def report(self) -> list[str]:
-        """Print the measurements, and return what went wrong. Times are shown but not judged."""
+        """Print the measurements, and return what went wrong. Times count only at the full pace."""
         calls = self._calls + read_journals(self._folder.glob("*.calls"))
         problems = audit(calls, [self._phases[name] for name in (BLOCKED, KILLED, "end")])
+        is_timed = self._pace is PACES["full"]
         for name in (UPGRADE, ROLLBACK):
             start, end = self._phases[name]
             during = [call for call in calls if start <= call.began <= end]
@@ -60,9 +62,13 @@ class Scenario:
             longest = max(call.ended - call.began for call in during)
             print(f"{name}: {len(during):,} calls, {len(failed)} failed, longest {longest:.2f} s (goal: 1 s)")
             problems += failed
+            if longest > 1 and is_timed:
+                problems.append(f"{name}: a call took too long; the load average is {os.getloadavg()[1]:.1f}")
         start, end = self._phases[KILLED]
         print(f"{BLOCKED}: passed its liveness probe and stayed a member for {self._pace.blocked} s")
         print(f"{KILLED}: serving again after {end - start:.1f} s (goal: 60 s)")
+        if end - start > 60 and is_timed:
+            problems.append(f"{KILLED}: the cluster came back too late")
         return problems
 
     @contextmanager

@@ -85,7 +85,7 @@ def _show_attention(found: Answer) -> None:
     if len(versions) > 1:
         for version, nodes in sorted(versions.items()):
             print_sentence(f"version {version}: {', '.join(nodes)}")
-    findings = [one for one in found["attention"] if one["rule"] not in ("silent", "blocked", "disagree", "not_ready")]
+    findings = [one for one in found["attention"] if one["rule"] not in ("silent", "disagree", "not_ready")]
     if findings:  # `_show_status` has printed the others
         print_line("")
         print_sentence("Needs attention", "bold")
@@ -129,7 +129,8 @@ def _show_status(found: Answer) -> None:
             row += (False,)
         rows.append(row + (None,) * (len(columns) - len(row)))
     show(columns, rows, optional=("links", "members", "calls"))
-    silent = [entry for entry in found["nodes"] if not entry["answers"]]
+    blocked = {one["node"] for one in found["attention"] if one["rule"] == "blocked"}
+    silent = [entry for entry in found["nodes"] if not entry["answers"] and entry["id"] not in blocked]
     views = sorted({f"{e['view']['lineage']}/{e['view']['number']}" for e in found["nodes"] if e["answers"]})
     for entry in silent:
         print_line(f"{entry['id']} ({entry['address']}): {entry['reason']}", bad=True)

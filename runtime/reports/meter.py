@@ -31,7 +31,7 @@ LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""
 WINDOW = 0.02
 """Seconds, at a random moment of each second, in which frequent events are measured."""
-WINDOW_SAMPLES = 500
+WINDOW_SAMPLES = 200
 """A window closes early after this many samples, which bounds its cost."""
 TURNS_BUDGET, CALLS_BUDGET = 20, 100
 """How many turns of each method, and how many asks and saves, are measured each second outside the window."""
