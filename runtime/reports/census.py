@@ -75,7 +75,7 @@ class Census:
             "handlers": {},
             "calls": None,
         }
-        async for cells in self.slices.over(kind.cells):
+        async for cells in self.slices.over(kind.pages.walk()):
             found["turns"] += sum([cell.number - 1 for cell in cells if cell.number])  # the first is the start
             for cell in cells:
                 if cell.queue or cell.current or cell.side or cell.failures:

@@ -53,7 +53,7 @@ async def list_actors(kinds: Kinds, lifecycle: Lifecycle, request: Mapping[str, 
     for kind in list(kinds.by_name.values()):
         if wanted is not None and not is_named(kind.name, wanted):
             continue
-        async for batch in slices.over(kind.cells):
+        async for batch in slices.over(kind.pages.walk()):
             cells = [cell for cell in batch if cell.queue and rows.waiting(cell) >= least] if least else batch
             if state is not None:
                 cells = [cell for cell in cells if _has_state(cell, lifecycle, state)]

@@ -2,6 +2,7 @@
 
 import random
 
+from ringcast.runtime.http.exposition import render
 from ringcast.runtime.http.series import CLASSES_MAX, METHODS_MAX, ClassSeries
 from ringcast.runtime.reports.shapes import ClassReport
 
@@ -21,6 +22,14 @@ def report(number: int, turns: int) -> ClassReport:
         "handlers": {name: {"counts": [turns / 5, 0, 0, 0, 0, 0, 0], "seconds": turns / 3} for name in "abcde"},
         "calls": None,
     }
+
+
+def test_twenty_classes_make_fewer_than_1500_series() -> None:
+    classes = [report(number, 10) for number in range(3, 23)]
+    for one in classes:
+        one["calls"] = one["handlers"].pop("e")
+    text, _ = render({"node": ClassSeries().update(classes)}, "")
+    assert text.count(b"\nringcast_") == 1040  # the node's own add fewer than a hundred
 
 
 def test_counters_never_fall_while_the_busiest_classes_change() -> None:

@@ -127,29 +127,23 @@ async def test_actors_run_between_the_slices_of_a_report(here: Place, monkeypatc
     assert of_class(pending.result(), "Clerk")["turns"] == 10 * walk.BATCH
 
 
-@pytest.mark.parametrize(("removed", "added"), [(range(0), 300), (range(100), 0), (range(900, 1000), 5)])
-def test_a_walk_meets_each_value_once_though_the_dict_changes(removed: range, added: int) -> None:
-    items = {number: number for number in range(1000)}
-    pending = walk.batches(items)
-    met = next(pending) + next(pending)
-    for number in removed:
-        del items[number]
-    items.update((number, number) for number in range(1000, 1000 + added))
-    met += [number for batch in pending for number in batch]
-    assert len(met) == len(set(met))
-    assert set(met) >= items.keys()
-
-
-@pytest.mark.parametrize("quiet_steps", [0, 10])
-def test_a_walk_meets_each_lasting_value_once_though_the_dict_changes_at_every_step(quiet_steps: int) -> None:
-    items, met = {number: number for number in range(2000)}, list[int]()
-    for step, batch in enumerate(walk.batches(items)):
-        met += batch
-        if step >= quiet_steps:
-            del items[step], items[1999 - step]
-            items[2000 + step] = 2000 + step
-    assert len(met) == len(set(met))
-    assert set(met) >= {number for number in items if number < 2000}
+async def test_a_listing_has_each_lasting_actor_once_while_others_start_and_end(
+    here: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(walk, "SLICE", 0.0)
+    monkeypatch.setattr(walk, "BATCH", 4)
+    node, ended = here.node, [key for step in range(10) for key in (step, 199 - step)]
+    for key in range(200):
+        await node.ref(Clerk, key).ping()
+    pending = asyncio.create_task(node._reports.answer("actors", {}))
+    for key in ended:
+        await asyncio.sleep(0)
+        await node.stop(node.ref(Clerk, key))
+        await node.ref(Clerk, 200 + key).ping()
+    found = await pending
+    names = {row["actor"] for row in found["actors"]}
+    assert found["total"] == len(names)
+    assert names >= {f"office:Clerk[{key}]" for key in range(10, 190)}
 
 
 def test_no_part_of_a_node_replaces_the_verb_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
