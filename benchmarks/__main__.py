@@ -35,6 +35,7 @@ COMMANDS = (
     "growth",
     "observing",
     "scraping",
+    "operating",
     "tracing",
     "gateway",
     "compute",
