@@ -358,13 +358,18 @@ async def test_a_cancellable_handler_is_cancelled(place: Place, method: str) -> 
 
 async def test_asyncio_timeout_cancels(place: Place) -> None:
     slow = place.node.ref(Slow, "s")
+    limit = asyncio.timeout(None)
+    started = asyncio.create_task(gates.entered("gate"))
+    started.add_done_callback(lambda _: limit.reschedule(0))
     with pytest.raises(TimeoutError) as info:
-        async with asyncio.timeout(0.1):
+        async with limit:
             await slow.cancellable("gate")
     assert not isinstance(info.value, CallTimeout)
     await gates.entered("gate cancelled")
+    again = asyncio.create_task(slow.cancellable("again"))
+    await gates.entered("again")
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(slow.cancellable("again"), 0.1)
+        await asyncio.wait_for(again, 0.01)
     await gates.entered("again cancelled")
     assert await answers(slow)
 
