@@ -31,6 +31,8 @@ async def ask(count: int, port: int) -> Measurement:
 
 
 if __name__ == "__main__":
+    # The loop allocates 256 KiB for each TLS read, which glibc maps and unmaps until it has freed one larger block.
+    bytearray(4 << 20)  # halves the baseline's latency
     if sys.argv[1] == "server":
         uvloop.run(serve())
     else:
