@@ -98,7 +98,10 @@ class Caller(Protocol):
     def ask(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> PendingCall | tuple[Any]:
-        """Send an ask now. Return a future for the reply, or a 1-tuple with the reply if it is already available."""
+        """Send an ask now. Return a future for the reply, or a 1-tuple with the reply if it is already available.
+
+        A subclass of tuple is both: a caller that may ask again at once awaits it, so that other tasks get to run.
+        """
         ...
 
     def abandon(self, number: int) -> None:
@@ -209,9 +212,9 @@ def spawned_path(parent: ActorRef | None) -> str:
 
 def _ask(message: Message) -> Callable[..., Any]:
     async def ask(self: ActorRef, *args: Any, **kwargs: Any) -> Any:
-        call = self._caller.ask(self, message, args, kwargs)
-        if isinstance(call, tuple):
-            return call[0]
+        call: Any = self._caller.ask(self, message, args, kwargs)
+        if type(call) is tuple:
+            return call[0]  # pyright: ignore[reportUnknownVariableType]
         try:
             return await call
         except asyncio.CancelledError:

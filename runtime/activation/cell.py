@@ -187,7 +187,7 @@ class Cell(Mailbox):
             self.current = envelope
             self.since = self.last_used = now
             running = function(actor, args[0]) if len(args) == 1 else function(actor, *args)  # type: ignore[misc]
-            yielded = runner.run(runner.step, ((self, number, envelope), running))
+            yielded = runner.context.run(runner.step, ((self, number, envelope), running))
         except BaseException as error:
             if self.actor is None:
                 refusal = host.start_failed(self, error)
@@ -242,14 +242,14 @@ class Cell(Mailbox):
             or now >= host.gate.until_monotonic
         ):
             return NOT_NOW
-        runners = host.runners
+        moved = host.runners.moved
         try:
-            value = runners.moved(function(actor, args[0]) if len(args) == 1 else function(actor, *args))  # type: ignore[misc]
+            value = moved(function(actor, args[0]) if len(args) == 1 else function(actor, *args))  # type: ignore[misc]
         except Exception:
-            runners.renew()
+            host.runners.renew()
             return NOT_NOW
-        self.number = self.turn = self.number + 1
-        self.since = self.last_used = now
+        self.number += 1  # `turn` and `since` matter only while a turn can be observed
+        self.last_used = now
         return value
 
     def _can_create_inline(self) -> bool:

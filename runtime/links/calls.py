@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import EXECUTED, CallError
@@ -126,6 +127,23 @@ class Call(asyncio.Future[Any]):
     def reader(self) -> Reader | None:
         """Return the stream's consumer, or None if there is none."""
         return None
+
+
+class Answered(tuple[Any]):
+    """An inline reply after the time for inline turns is used up. Awaiting it lets the event loop run first."""
+
+    __slots__ = ()
+
+    number = 0
+
+    def __await__(self) -> Generator[None, None, Any]:
+        """Return the reply in the next loop iteration."""
+        yield
+        return self[0]
+
+    def done(self) -> bool:
+        """Return True."""
+        return True
 
 
 class StreamCall(Call):

@@ -226,7 +226,6 @@ class Link(Outbound):
         """
         calls = self.router.calls
         codec = self.codec
-        codec.failure = None  # may be left over from an incomplete frame, even of another link
         connection = self.connection
         is_large = connection is not None and connection.batch_bytes > SMALL_BATCH
         if calls and not is_large and self.frame_filter is None:  # fast path for a run of replies

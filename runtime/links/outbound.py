@@ -46,6 +46,35 @@ class Outbound:
     account: Account
     """Counts the bytes of the peer's messages that are queued on this node."""
 
+    # Slots keep a link's dict below 30 attributes, above which CPython looks up methods slowly.
+    __slots__ = (
+        "_behind",
+        "_blob",
+        "_controls",
+        "_defined",
+        "_gathers",
+        "_is_granted",
+        "_kept",
+        "_out",
+        "_waited",
+        "_writes_at_once",
+        "account",
+        "codec",
+        "connection",
+        "gate",
+        "incarnation",
+        "incoming",
+        "is_up",
+        "lease_watch",
+        "loop",
+        "max_message",
+        "node_id",
+        "pack",
+        "pack_parts",
+        "peer",
+        "router",
+    )
+
     def __init__(
         self,
         peer: str,

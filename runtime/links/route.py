@@ -56,6 +56,16 @@ class Route:
         self.tell_load: RemoteLoad | None = None
         """The load estimate for tells while they wait long for mailbox space, otherwise None."""
 
+    def send_now(self, parcel: Parcel) -> bool:
+        """Send a small message if there is credit and nothing is ahead of it; return whether it was sent."""
+        link = self.link
+        if self.credit <= 0 or self.held or self.waiting or parcel.is_large or link is None or not link.is_up:
+            return False
+        self.credit -= 1
+        parcel.is_sent = True
+        link.send(parcel.message, parcel.frame)
+        return True
+
     def wait(self, parcel: Parcel) -> None:
         """Append a message to the queue."""
         if self.waiting is NOTHING:

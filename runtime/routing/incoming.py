@@ -88,13 +88,14 @@ class Incoming:
             _, _, key, version, *args = frame
         elif code == wire.REQUEST_X:
             _, number, _, key, ttl, version, (args, kwargs, links, trace, origin, hops, once) = frame
-            chain = tuple(tuple(entry) for entry in links)
+            chain = tuple(map(tuple, links))
         else:
             _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
-        if type(args) is not list or type(kwargs) is not dict or not all(type(name) is str for name in kwargs):
+        if type(args) is not list or type(kwargs) is not dict or (kwargs and set(map(type, kwargs)) != {str}):
             raise CodecError("a message with malformed arguments")
-        if not all(len(entry) == len(CHAIN_ENTRY) and isinstance(entry[0], str) for entry in chain):
-            raise CodecError("a message with a malformed call chain")
+        for entry in chain:
+            if len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str):
+                raise CodecError("a message with a malformed call chain")
         self._check(number, ttl, trace, origin, hops, once)
         if key not in kind.cells and not is_spawned(key):
             check_key(key)
@@ -122,7 +123,9 @@ class Incoming:
             type(number) is int
             and (ttl is None or type(ttl) is int)
             and type(hops) is int
-            and all(one is None or (type(one) is str and len(one) <= TEXT_MAX) for one in (trace, origin, once))
+            and (trace is None or (type(trace) is str and len(trace) <= TEXT_MAX))
+            and (origin is None or (type(origin) is str and len(origin) <= TEXT_MAX))
+            and (once is None or (type(once) is str and len(once) <= TEXT_MAX))
         ):
             raise CodecError("a message with an invalid number, timeout, trace, origin, hop count or idempotency key")
         is_stranger = origin not in (None, self.node_id) and origin not in self.peers.links
@@ -193,7 +196,7 @@ class Incoming:
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, version: int, hops: int, once: str | None
     ) -> None:
         """Deliver or forward a message, first locating a spawned actor that is not on this node."""
-        if is_spawned(key) and key not in kind.cells:
+        if key not in kind.cells and is_spawned(key):
             self._routes.locator.seek(link, kind, key, envelope, hops, once)
             return
         self.place(link, kind, key, envelope, hops, once, version)

@@ -39,11 +39,11 @@ from ..activation.ownership import check_not_fenced
 from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
-from ..links.calls import PLAIN, SCALARS, Call, Parcel, StreamCall, unencodable
+from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
-from ..transport.frames import PIECE_BYTES, TELL  # module globals are faster to look up on the hot path
+from ..transport.frames import PIECE_BYTES, REQUEST, TELL  # module globals are faster to look up on the hot path
 from .deadlines import Deadlines, no_time
 from .local_replies import LocalSink
 from .routes import Routes
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate
     from ..activation.cell import Cell
     from ..activation.host import Host
+    from ..activation.interfaces import Transaction
     from ..activation.lease import LeaseWatch
 
 
@@ -71,6 +72,30 @@ class Router:
     """Tracks a node's pending calls, and is the `Caller` to which its refs are bound."""
 
     is_tracing = False
+
+    # Slots stay fast when `Meter` overrides methods, which slows down all attributes in the instance's dict.
+    __slots__ = (
+        "__dict__",
+        "__weakref__",
+        "_first_number",
+        "ask_timeout",
+        "calls",
+        "copy_local",
+        "deadlines",
+        "gate",
+        "holding",
+        "host",
+        "in_flight",
+        "lease_watch",
+        "link_in_flight_bytes",
+        "loop",
+        "node_id",
+        "number",
+        "routes",
+        "sink",
+        "stopped",
+        "this_thread",
+    )
 
     def __init__(
         self,
@@ -122,17 +147,20 @@ class Router:
                 if type(arg) not in SCALARS:
                     args, _ = self.isolate_arguments(args, {}, route, message)
                     break
-            cell = route.kind.cells.get(route.key)
-            if cell is None:
-                cell = self.host.activate(route.kind, route.key)
             host = self.host
+            cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
             may_begin = cell.task is None and message.may_begin and (now < host.inline_until or host.open_window(now))
-            if may_begin and message.only_moves:
+            # Moving values takes less time than queueing, so after the window only the caller has to yield.
+            if message.only_moves and (
+                may_begin or (cell.task is None and message.may_begin and self.loop.is_running())
+            ):
                 value = cell.move_now(message, args, now)
                 if value is not NOT_NOW:
                     if monotonic() >= self.gate.until_monotonic:
                         return self._answered_late(route, message, number, now + self.ask_timeout, value)
-                    return (value if type(value) in SCALARS else self._answer(route, message, value),)
+                    if type(value) not in SCALARS:
+                        value = self._answer(route, message, value)
+                    return (value,) if may_begin else Answered((value,))
             deadline = now + (message.options.timeout or self.ask_timeout)
             envelope: Envelope = (message, args, None, self.sink, number, deadline, (), None)
             value = NOT_NOW
@@ -156,24 +184,28 @@ class Router:
             if value is NOT_NOW:
                 cell.accept_local(envelope)
         else:
-            for arg in args:
-                if type(arg) not in PLAIN:
-                    return self._ask(ref, route, message, args, kwargs, None)
+            limit = message.options.timeout or self.ask_timeout
+            ttl = int(limit * 1000.0) or 1  # `_ttl`, written out
+            if len(args) == 1 and type(args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
+                asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, args[0]]
+            else:
+                for arg in args:
+                    if type(arg) not in PLAIN:
+                        return self._ask(ref, route, message, args, kwargs, None)
+                asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, *args]
             pack = link.pack
-            deadline = now + (message.options.timeout or self.ask_timeout)
-            ttl = int((deadline - now) * 1000) or 1  # `_ttl`, written out
             try:
-                frame = pack([wire.REQUEST, number, message.number, route.key, ttl, self.routes.view_number, *args])
+                frame = pack(asked)
             except CodecError:
                 raise self._cannot_travel(args, kwargs, route, message) from None
             call = self.calls[number] = Call(loop=self.loop)
             call.number = number
-            call.deadline = deadline
+            call.deadline = now + limit
             call.route = route
             call.message = message
             call.link = link
             call.parcel = frame
-            if route.credit > 0 and not route.held and len(frame) < wire.PIECE_BYTES:
+            if route.credit > 0 and not route.held and len(frame) < PIECE_BYTES:
                 route.credit -= 1
                 link.send(message, frame)
             else:
@@ -267,12 +299,13 @@ class Router:
                     limit = min(limit, turn[2][DEADLINE] - now)
                     if limit <= 0:
                         raise no_time(route, message, self.node_id)
-        self._check_holding(route, message)
+        if self.holding:
+            self._check_holding(route, message)
         deadline = now + limit
         once = options.idempotency_key if options is not None else None
         link = route.link
         number = self.number = self.number + 1
-        if link is None and (kwargs or not all(type(arg) in SCALARS for arg in args)):
+        if link is None and (kwargs or not SCALARS.issuperset(map(type, args))):
             args, kwargs = self.isolate_arguments(args, kwargs, route, message)
         if link is None and turn is not None and message.may_begin and once is None and not kwargs:
             nested: Envelope = (message, args, None, self.sink, number, deadline, chain, trace)
@@ -309,12 +342,13 @@ class Router:
                 head += args
             else:
                 head[0] = wire.REQUEST_X
-                head.append([list(args), kwargs, [list(entry) for entry in chain], trace, None, 0, once])
+                head.append([list(args), kwargs, [*map(list, chain)], trace, None, 0, once])
             call.parcel = parcel = self._parcel(route, message, number, head, args, kwargs)
             parcel.is_nested = turn is not None
             parcel.limit = limit
             self.calls[number] = call
-            self.routes.send(route, parcel)
+            if not route.send_now(parcel):
+                self.routes.send(route, parcel)
         if not self.deadlines.are_watched:
             self.deadlines.watch()
         return call
@@ -389,7 +423,7 @@ class Router:
             )
         if saved is None and (transaction := open_transaction()) is not None:
             args, kwargs = self.isolate_arguments(args, kwargs, route, message)
-            transaction.keep(partial(self._tell_kept, transaction.turn, ref, message, args, kwargs))
+            self._defer(transaction, partial(self._tell_kept, transaction.turn, ref, message, args, kwargs))
             return None
         options = ref._options
         turn = saved if saved is not None else running_turn()
@@ -405,7 +439,8 @@ class Router:
                 limit = max(min(limit, turn[2][DEADLINE] - now), 0.0)
         link = route.link
         if link is None:
-            args, kwargs = self.isolate_arguments(args, kwargs, route, message)
+            if kwargs or not SCALARS.issuperset(map(type, args)):
+                args, kwargs = self.isolate_arguments(args, kwargs, route, message)
             cell = route.kind.cells.get(route.key)
             if cell is None and (cell := self._activated(route, message)) is None:
                 return None
@@ -414,9 +449,15 @@ class Router:
         ttl = None if own is None else _ttl(own)
         head = [wire.TELL_X, message.number, route.key, self.routes.view_number, [list(args), kwargs, ttl, trace, 0]]
         parcel = self._parcel(route, message, 0, head, args, kwargs)
+        if route.tell_load is None and route.send_now(parcel):
+            return None
         parcel.taken = self.loop.create_future()
         parcel.is_nested = turn is not None
         return self._sent(route, parcel, limit)
+
+    def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
+        """Send a tell once its turn has been saved."""
+        transaction.keep(send)
 
     def _tell_kept(
         self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -510,7 +551,7 @@ class Router:
         return asyncio.current_task() if turn is None else (turn[0], turn[1])
 
     def _check_holding(self, route: Route, message: Message) -> None:
-        if not self.holding or new_chain.get():
+        if new_chain.get():
             return
         # The sets are weak, so a stream whose `async for` loop was just left is already gone.
         if self.holding.get((self._holder(), (route.kind.name, route.key))):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -11,6 +11,7 @@ from ...actors.messages import Message
 from ...actors.ref import ActorRef
 from ...actors.turn import Turn
 from ..activation.context import open_transaction
+from ..activation.interfaces import Transaction
 from ..links.calls import Call
 from ..links.route import Route
 from ..routing.router import Router
@@ -90,13 +91,8 @@ class TracingRouter(Router):
         trace: str | None = None,
     ) -> Awaitable[None] | None:
         is_refused = ref._options is not None and ref._options.idempotency_key is not None
-        if is_refused or not current_context():
+        if is_refused or not current_context() or (saved is None and open_transaction() is not None):
             return Router._tell(self, ref, route, message, args, kwargs, saved, trace)
-        if saved is None and (transaction := open_transaction()) is not None:
-            args, kwargs = self.isolate_arguments(args, kwargs, route, message)
-            send = partial(self._tell_kept, transaction.turn, ref, message, args, kwargs)
-            transaction.keep(partial(copy_context().run, send))  # sent after the save, under the current span
-            return None
         if (span := self.spans.call(route, message, is_told=True)) is None:
             return super()._tell(ref, route, message, args, kwargs, saved, trace)
         try:
@@ -108,6 +104,9 @@ class TracingRouter(Router):
             return _accepted(waiting, span)
         span.end()
         return None
+
+    def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
+        transaction.keep(partial(copy_context().run, send) if current_context() else send)  # under the current span
 
     def trace_of(self, turn: Turn) -> str:
         """Name a traced call chain by its trace id. Calls that have a span send that span's context instead."""

@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable
+from itertools import chain
 from typing import Any, cast
 
 import msgpack
@@ -166,7 +167,16 @@ class Connection(asyncio.Protocol):
                 and not self._piece_left
                 and _head_of(data)[0] == size
             ):  # fast path: exactly one small batch, typical of sequential asks
-                self._take_in(data[4:], size, link, unpacker)
+                link.codec.failure = None
+                self.batch_bytes = size
+                end = unpacker.tell() + size
+                unpacker.feed(data[4:])
+                frame = unpacker.unpack()
+                if unpacker.tell() == end:  # iterating would end with an exception, which costs more than a frame
+                    link.receive((frame,))
+                else:
+                    link.receive(chain((frame,), unpacker))
+                    _check_end(unpacker)
             else:
                 self._parse(data)
         except (
@@ -262,7 +272,11 @@ class Connection(asyncio.Protocol):
                 check_msgpack(batch)
             unpacker = self.unpacker
             assert unpacker is not None
-        self._take_in(batch, size, link, unpacker)
+        link.codec.failure = None  # may be left over from an incomplete frame, even of another link
+        self.batch_bytes = size
+        unpacker.feed(batch)
+        link.receive(unpacker)
+        _check_end(unpacker)
 
     def _with_short_lists(self, batch: memoryview, link: Receiver) -> list[Any] | None:
         """Decode a batch without a validation pass, provided that no list has more than `SHORT` elements.
@@ -289,14 +303,6 @@ class Connection(asyncio.Protocol):
         self._short = None
         self._long_lists = LONG_LISTS
         return None
-
-    def _take_in(self, batch: bytes | memoryview, size: int, link: Receiver, unpacker: FrameUnpacker) -> None:
-        unpacker.feed(batch)
-        self.batch_bytes = size
-        link.receive(unpacker)
-        unpacker.feed(NIL)  # a truncated frame would swallow this sentinel
-        if unpacker.unpack() is not None:
-            raise CodecError("a batch ends in the middle of a frame")
 
     def _deliver_large(self, bulk: LargeIncoming) -> None:
         assert self.link is not None
@@ -462,6 +468,12 @@ class Connection(asyncio.Protocol):
             transport.abort()
             self._closed(self, why)
             self._closed = _ignore
+
+
+def _check_end(unpacker: FrameUnpacker) -> None:
+    unpacker.feed(NIL)  # a truncated frame would swallow this sentinel
+    if unpacker.unpack() is not None:
+        raise CodecError("a batch ends in the middle of a frame")
 
 
 def _batches(frames: list[bytes], total: int) -> list[bytes]:

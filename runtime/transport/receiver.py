@@ -35,7 +35,7 @@ class Receiver(Protocol):
         """Mark the end of a read."""
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Handle the frames of one batch."""
+        """Handle the frames of one batch. `codec.failure` was reset before the first was decoded."""
 
     def receive_bulk(self, head: bytes, buffers: list[bytes]) -> None:
         """Handle a complete large message: a packed frame and its buffers."""

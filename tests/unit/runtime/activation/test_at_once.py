@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, CallCycle, WrongArguments, tell
+from ringcast import Actor, CallCycle, WrongArguments, submit, tell
 from ringcast.actors.turn import current_turn
 from ringcast.discovery.lease_gate import boot_time
 from ringcast.runtime.activation.runner import Runner
@@ -175,6 +175,30 @@ async def test_a_handler_that_only_moves_values_fails_as_any_other(place: Place)
         with pytest.raises(WrongArguments, match="keep"):
             await till.keep()  # type: ignore[call-arg]
         assert await till.notes() == ["one"]
+
+
+async def test_after_the_inline_window_a_getter_answers_but_its_caller_yields(
+    here: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    till = here.node.ref(Till, "a")
+    await till.note("one")
+    await asyncio.sleep(0)
+    monkeypatch.setattr(here.node._host, "_window_open", True)
+    calls = here.node._router.calls
+    pending: list[bool] = []
+    asyncio.get_running_loop().call_soon(lambda: pending.append(any(c.message.name == "notes" for c in calls.values())))
+    (await till.notes()).append("two")
+    assert pending == [False], "the loop ran, and the call was never queued"
+    assert await submit(till.notes) == ["one"]
+
+    cancelled = asyncio.create_task(till.notes())
+    await asyncio.sleep(0)
+    cancelled.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await cancelled
+
+    await tell(till.note, "three")
+    assert await till.notes() == ["one", "three"]
 
 
 async def test_a_handlers_result_and_state_are_isolated(place: Place) -> None:
