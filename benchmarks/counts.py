@@ -20,8 +20,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import FrameType
 from typing import Any, TypeAlias
+from unittest.mock import patch
 
 from ringcast import Node, Seeds, run, tell
+from ringcast.runtime.activation import runner
+from ringcast.runtime.routing import deadlines
 
 from .counters import HANDLERS, Front, Pausing
 from .workloads import payload
@@ -99,12 +102,14 @@ async def _least(operation: Operation, turn_on: Callable[[Counter], None], turn_
 
 async def _counted(operation: Operation) -> dict[str, int]:
     tracing, profiling = sys.gettrace(), sys.getprofile()
-    return {
-        "instructions": await _least(operation, Counter.trace, lambda: sys.settrace(tracing)),
-        "calls": await _least(
-            operation, lambda counter: sys.setprofile(counter.calls), lambda: sys.setprofile(profiling)
-        ),
-    }
+    # Counting is slow, so on a busy machine each operation would outlast a time slice and include a sweep.
+    with patch.object(runner, "SLICE", 60.0), patch.object(deadlines, "SWEEP", 1.0):
+        return {
+            "instructions": await _least(operation, Counter.trace, lambda: sys.settrace(tracing)),
+            "calls": await _least(
+                operation, lambda counter: sys.setprofile(counter.calls), lambda: sys.setprofile(profiling)
+            ),
+        }
 
 
 @asynccontextmanager

@@ -59,7 +59,7 @@ RULES = (
     _rule("benchmarks/ours.py", "driver"),
     _rule("actors/ref.py", "ref"),
     _rule("actors/verbs.py", "ref"),
-    _rule("runtime/routing/router.py", "pack", _ASKING, r"\bpack\b|ttl = |_parcel|PLAIN|^head\b|^told = "),
+    _rule("runtime/routing/router.py", "pack", _ASKING, r"\bpack\b|ttl = |_parcel|PLAIN|^head\b|^(told|asked) = "),
     _rule("runtime/routing/router.py", "write", _ASKING, r"link\.send|routes\.send|credit|drained|\bout\b|^connection"),
     _rule(
         "runtime/routing/router.py",
@@ -92,7 +92,12 @@ RULES = (
     _rule("runtime/flow/in_flight.py", "mailbox"),
     _rule("runtime/transport/connection.py", "write", r"^(write|_has_room|send_parts|send_pieces)$"),
     _rule("runtime/transport/large_sender.py", "write"),
-    _rule("runtime/transport/connection.py", "unpack", r"^(_batch|_take_in)$", r"feed|unpack|check_msgpack"),
+    _rule(
+        "runtime/transport/connection.py",
+        "unpack",
+        r"^(data_received|_batch|_check_end)$",
+        r"feed|unpack|check_msgpack",
+    ),
     _rule("runtime/transport/connection.py", "read"),
     _rule("runtime/transport/large_messages.py", "write", r"^cut$"),
     _rule("runtime/transport/large_messages.py", "read"),

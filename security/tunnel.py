@@ -69,7 +69,8 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
-        self._seal, self._unseal = self._tls.write, self._tls.read
+        self._cipher: ssl.SSLObject = getattr(self._tls, "_sslobj", self._tls)
+        """The C object to which `SSLObject.read` and `write` only delegate."""
         self._inside = inside
         self._prologue = prologue
         self._raw: asyncio.Transport | None = None
@@ -148,7 +149,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
     def _read(self) -> None:
         """Decrypt and deliver all complete records, with a fast path for a single record."""
         try:
-            record = self._unseal(_RECORD)
+            record = self._cipher.read(_RECORD)
         except ssl.SSLError as error:
             self._decrypt_all([], error)
             return
@@ -164,7 +165,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         is_over = not records
         try:
             while not is_over and self._incoming.pending:
-                record = self._unseal(_RECORD)
+                record = self._cipher.read(_RECORD)
                 if record:
                     records.append(record)
                 else:  # close_notify: further reads would neither consume input nor raise
@@ -223,7 +224,9 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         """Encrypt and send the data, in its own TLS records."""
         if self._raw is not None and not self._is_closing:
-            self._seal_all(data)
+            sent = self._cipher.write(data)
+            if sent < len(data):
+                self._seal_all(memoryview(data)[sent:])
             self._raw.write(self._outgoing.read())
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
@@ -237,9 +240,9 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._flush()
 
     def _seal_all(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        sent = self._seal(data)
+        sent = self._cipher.write(data)
         while sent < len(data):
-            sent += self._seal(memoryview(data)[sent:])
+            sent += self._cipher.write(memoryview(data)[sent:])
 
     def close(self) -> None:
         """Send ``close_notify``, and close once the buffered data is sent."""

@@ -77,7 +77,7 @@ class Parts:
         self.gate = gate = Gate()
         self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease)
         self.groups = groups = Groups(self.options.quorum)
-        earlier = vars(router).get("routes")
+        earlier = getattr(router, "routes", None)
         Router.__init__(
             router,
             self.node_id,
