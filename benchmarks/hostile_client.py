@@ -32,7 +32,7 @@ from typing import Any, cast
 
 import msgpack
 
-from ringcast import Actor, Node, NodeConfig, Seeds, handler, run
+from ringcast import Actor, Client, Node, NodeConfig, Seeds, handler, run
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.call_frame import KEY_MAX
@@ -115,6 +115,8 @@ class Plan:
         longest: Seconds after which the attacks end even if the counts are not reached, in all rounds together.
         nice: Niceness of the client's process, which in reality has its own CPU. At 19, a busy machine starves it.
         share: The node's ``client_share``. With the default, a round mostly waits for the client's quota.
+        is_client: Whether the honest caller is a client with a credential of its own, instead of a member.
+        is_control: Whether the attack goes to a second node instead, which shows what sharing the machine costs.
     """
 
     rounds: int = ROUNDS
@@ -124,6 +126,8 @@ class Plan:
     longest: float = LONGEST
     nice: int = 19
     share: float = NodeConfig().client_share
+    is_client: bool = False
+    is_control: bool = False
 
 
 class Open(Actor, expose=True):
@@ -139,17 +143,22 @@ class Open(Actor, expose=True):
         return bytes(count)
 
 
-class Inside(Actor):
-    """What members ask."""
+class Inside(Actor, expose=True):
+    """What the honest caller asks."""
+
+    asks = 0
 
     async def echo(self, number: int) -> int:
+        self.asks += 1
         return number
 
-    async def dealt_with(self) -> tuple[int, int, int]:
-        """Return how many calls clients have made, how many a rule has refused, and how many clients are there."""
+    async def dealt_with(self, is_client: bool) -> tuple[int, int, int]:
+        """Return the hostile client's calls, refused calls and connections. `is_client` describes the caller."""
         [node] = nodes
+        self.asks += 1
         stats = node.stats()
-        return int(stats["client_calls"]), int(stats["refused_calls"]), int(stats["clients"])
+        calls = int(stats["client_calls"]) - is_client * self.asks
+        return calls, int(stats["refused_calls"]), int(stats["clients"]) - is_client
 
 
 nodes: list[Node] = []
@@ -393,35 +402,40 @@ def _kib(pid: int, what: str) -> int:
 async def storm(plan: Plan | None = None) -> ClientFigures:
     """Start the node, and measure it with and without the attack."""
     plan = plan or Plan()
-    with tempfile.TemporaryDirectory() as name:
+    with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
         folder, secret = Path(name), Secret((new_key(time.time()),))
         write_private(folder / "secret", secret.render())
-        credential = issue(secret, CLUSTER, "client", "worst", now=time.time(), ttl=3600.0)
-        write_private(folder / "credential", credential.render())
+        for client in ("worst", "honest"):
+            credential = issue(secret, CLUSTER, "client", client, now=time.time(), ttl=3600.0)
+            write_private(folder / client, credential.render())
         before = os.environ.get("RINGCAST_SECRET_FILE")
         os.environ["RINGCAST_SECRET_FILE"] = str(folder / "secret")
         try:
-            child = Child(MODULE, None, str(plan.share))
+            children = [stack.enter_context(Child(MODULE, None, str(plan.share))) for _ in range(1 + plan.is_control)]
         finally:
             del os.environ["RINGCAST_SECRET_FILE"]
             if before is not None:
                 os.environ["RINGCAST_SECRET_FILE"] = before
-        with child:
-            return await _measured(child, folder, plan)
+        return await _measured(children[0], children[-1].address.split()[0], folder, plan)
 
 
-async def _measured(child: Child, folder: Path, plan: Plan) -> ClientFigures:
+async def _measured(child: Child, target: str, folder: Path, plan: Plan) -> ClientFigures:
     address, pid = child.address.split()
-    async with Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], secret=folder / "secret") as node:
-        inside, p99s, sent, closed = node.ref(Inside, "one"), list[tuple[float, float]](), 0, 0
-        await asking(inside, 1.0)
+    caller = (
+        Client(address, credential=folder / "honest")
+        if plan.is_client
+        else Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], secret=folder / "secret")
+    )
+    async with caller:
+        inside, p99s, sent, closed = caller.ref(Inside, "one"), list[tuple[float, float]](), 0, 0
+        await asking(inside, min(plan.quiet, 1.0))
         kib = _kib(int(pid), "VmRSS")
         _forget_peak(int(pid))
         for _ in range(plan.rounds):
-            while (await inside.dealt_with())[2]:
+            while (await inside.dealt_with(plan.is_client))[2]:
                 await asking(inside, 0.5)  # what is left of the round before
             idle = await asking(inside, plan.quiet)
-            attacker = _Attack(address, folder / "credential", folder / "report", plan.nice)
+            attacker = _Attack(target, folder / "worst", folder / "report", plan.nice)
             try:
                 attacked = await _under_attack(inside, attacker, plan)
                 sent, closed = sent + attacker.sent, closed + attacker.closed
@@ -429,19 +443,19 @@ async def _measured(child: Child, folder: Path, plan: Plan) -> ClientFigures:
                 attacker.end()
             p99s.append((_p99(idle), _p99(attacked)))
         grown = (_kib(int(pid), "VmHWM") - kib) / 1024
-        calls, refused, _ = await inside.dealt_with()
+        calls, refused, _ = await inside.dealt_with(plan.is_client)
         return ClientFigures(sent, calls, closed, refused, grown, tuple(p99s))
 
 
 async def _under_attack(inside: Inside, attacker: _Attack, plan: Plan) -> list[float]:
     """Return the latencies of one round's asks, which cover at least half a second of the attack."""
-    before, _, _ = await inside.dealt_with()
+    before, _, _ = await inside.dealt_with(plan.is_client)
     while not attacker.sent:
         await asking(inside, 0.1)
     until, took = time.monotonic() + plan.longest / plan.rounds, list[float]()
     while True:
         took += await asking(inside, 0.5)
-        calls, _, _ = await inside.dealt_with()
+        calls, _, _ = await inside.dealt_with(plan.is_client)
         is_enough = min(attacker.sent, calls - before) >= plan.frames / plan.rounds and attacker.closed >= plan.closings
         if is_enough or time.monotonic() >= until:
             return took

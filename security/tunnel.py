@@ -53,7 +53,11 @@ _PORTION = 128 * 1024
 
 
 class Tunnel(asyncio.Protocol, asyncio.Transport):
-    """One end of a TLS connection."""
+    """One end of a TLS connection.
+
+    Attributes:
+        has_begun: Whether this end has computed an answer to the peer's first handshake message.
+    """
 
     def __init__(
         self, context: ssl.SSLContext, inside: asyncio.Protocol, *, is_server: bool = False, prologue: bytes = b""
@@ -71,6 +75,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self._cipher: ssl.SSLObject = getattr(self._tls, "_sslobj", self._tls)
         """The C object to which `SSLObject.read` and `write` only delegate."""
+        self.has_begun = False
         self._inside = inside
         self._prologue = prologue
         self._raw: asyncio.Transport | None = None
@@ -133,12 +138,24 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
 
     def _advance_handshake(self) -> bool:
         """Advance the handshake; return whether it is complete and the tunnel is still open."""
+        return self._apply_handshake(self._compute_handshake())
+
+    def _compute_handshake(self) -> ssl.SSLError | None:
+        """Process the handshake's input, and return why it is not complete. Does no I/O, so any thread may call it."""
+        had_input = self._incoming.pending
         try:
             self._tls.do_handshake()
-        except ssl.SSLWantReadError:
+        except ssl.SSLError as error:
+            self.has_begun |= bool(had_input and self._outgoing.pending)
+            return error.with_traceback(None)
+        return None
+
+    def _apply_handshake(self, error: ssl.SSLError | None) -> bool:
+        """Act on the result of `_compute_handshake`; return whether the tunnel is open."""
+        if isinstance(error, ssl.SSLWantReadError):
             self._flush()
             return False
-        except ssl.SSLError as error:
+        if error is not None:
             self._refuse(error)
             return False
         self._flush()

@@ -2,7 +2,8 @@
 
 An unauthenticated connection costs a socket and a TLS handshake of 5 ms. `Rates` limits the rate of new connections per
 address. `Pending` limits concurrent handshakes, in total and per address. At that limit the oldest connection is
-evicted, because legitimate peers finish within milliseconds.
+evicted, because legitimate peers finish within milliseconds. On an overloaded node they do not, and would evict each
+other forever, so some handshakes that have begun are spared; see `to_evict`.
 
 An attacker with many addresses must not lock the members out. The addresses of this machine and of current members are
 *near*. They get a higher rate and no per-address handshake limit, since the nodes and other programs on one machine
@@ -17,12 +18,12 @@ from __future__ import annotations
 
 import ipaddress
 from collections import Counter
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, TypeVar
 
 from ringcast.values import dataclass
 
-__all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "origin_of"]
+__all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "origin_of", "to_evict"]
 
 T = TypeVar("T", bound=Hashable)
 
@@ -117,11 +118,21 @@ class Rates:
             del self._used[origin]
 
 
+def to_evict(candidates: Sequence[T], has_begun: Callable[[T], bool]) -> T:
+    """Return the oldest of `candidates`, sparing those in the older half whose handshake has begun.
+
+    The spared ones can finish however many others arrive. Peers that begin and then stall hold at most half the slots.
+    """
+    half = len(candidates) // 2
+    return next((candidate for candidate in candidates[:half] if not has_begun(candidate)), candidates[half])
+
+
 class Pending(Generic[T]):
     """A bounded set of connections whose handshake is in progress, oldest first."""
 
-    def __init__(self, limits: Admission) -> None:
-        """Create an empty set."""
+    def __init__(self, limits: Admission, has_begun: Callable[[T], bool] = lambda connection: False) -> None:
+        """Create an empty set. `has_begun` returns whether this node has worked on a connection's handshake."""
+        self._has_begun = has_begun
         self._limits = limits
         self._of: dict[T, tuple[str, bool]] = {}
         self._each: Counter[str] = Counter()
@@ -141,7 +152,8 @@ class Pending(Generic[T]):
 
     def add(self, connection: T, origin: str, *, is_near: bool) -> T | None:
         """Add a connection. Return the connection evicted to make room, if any, for the caller to close."""
-        evicted = self._choose_eviction(origin, is_near)
+        rivals = self._rivals(origin, is_near)
+        evicted = to_evict(rivals, self._has_begun) if rivals else None
         if evicted is not None:
             self.discard(evicted)
         self._of[connection] = (origin, is_near)
@@ -159,13 +171,12 @@ class Pending(Generic[T]):
             if not self._each[origin]:
                 del self._each[origin]
 
-    def _choose_eviction(self, origin: str, is_near: bool) -> T | None:
-        """Choose a connection to evict if a limit is reached: the oldest of the origin, of non-members, or of all."""
-        if not is_near:
-            if self._each[origin] >= self._limits.pending_each:
-                return next(connection for connection, of in self._of.items() if of == (origin, False))
-            if self._far >= max(self._limits.pending // 2, 1):
-                return next(connection for connection, (_, near) in self._of.items() if not near)
-        if len(self._of) < self._limits.pending:
-            return None
-        return next((connection for connection, (_, near) in self._of.items() if not near), next(iter(self._of)))
+    def _rivals(self, origin: str, is_near: bool) -> list[T]:
+        """If a limit is reached, return the connections of which one must go: the origin's, non-members', or all."""
+        if not is_near and self._each[origin] >= self._limits.pending_each:
+            same = [connection for connection, of in self._of.items() if of == (origin, False)]
+            if same:  # none if the origin was a member's until now
+                return same
+        if len(self._of) < self._limits.pending and (is_near or self._far < max(self._limits.pending // 2, 1)):
+            return []
+        return [connection for connection, (_, near) in self._of.items() if not near] or list(self._of)

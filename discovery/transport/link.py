@@ -127,6 +127,7 @@ class Link(asyncio.Protocol):
         self._work: asyncio.Task[None] | None = None
         self._socket: socket.socket | None = None
         self._is_attached = False
+        self._tunnel: Tunnel | None = None
         self._raw: asyncio.Transport | None = None
         self._transport: asyncio.Transport | None = None
         self._waiting: list[bytes] = []
@@ -141,6 +142,11 @@ class Link(asyncio.Protocol):
     def is_connected(self) -> bool:
         """Whether a TCP connection was ever made, authenticated or not."""
         return self._is_attached
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether this node has worked on the TLS handshake."""
+        return self._tunnel is not None and self._tunnel.has_begun
 
     @property
     def host(self) -> str:
@@ -186,7 +192,7 @@ class Link(asyncio.Protocol):
         context = trust.dialling(MEMBERSHIP) if self.dialled else trust.serving(MEMBERSHIP)
         outside: asyncio.Protocol = self
         if context is not None:
-            outside = Tunnel(context, self, is_server=not self.dialled, prologue=opening)
+            outside = self._tunnel = Tunnel(context, self, is_server=not self.dialled, prologue=opening)
         (tolerate_outages if self.is_watch else fail_fast)(self._socket)
         self._is_attached = True
         loop = asyncio.get_running_loop()

@@ -22,6 +22,7 @@ from ...security.channels import MEMBERSHIP
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import Trust
 from ..messages.claims import Claim
+from .admission import to_evict
 from .link import Ending, Link
 
 __all__ = ["Links"]
@@ -220,8 +221,8 @@ class Links:
     def _add(self, link: Link, stage: dict[Link, None], most: int) -> None:
         if len(stage) >= most:
             self.crowded_out += 1
-            oldest = next(iter(stage))
-            del stage[oldest]
-            oldest.cut()
+            evicted = to_evict(list(stage), lambda other: other.has_begun)
+            del stage[evicted]
+            evicted.cut()
         self._links[link] = stage[link] = None
         self._no_links.clear()

@@ -35,6 +35,7 @@ from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .budget import Budget
 from .client_link import ClientLink
+from .handshakes import HandshakeWorker
 from .pace import Pace, PacedTunnel, TimeQuota
 from .relayed_call import RelayedCall
 from .uplink import check_protocol
@@ -87,6 +88,7 @@ class Gateway:
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
         self._handshakes = PendingHandshakes(config, lambda: host.kinds.members)
+        self._worker = HandshakeWorker()
         self._review = None if guard._authorize is None else Review(host, self._reauthorize_all)
         self._is_leaving = False
         self._gone = asyncio.Event()
@@ -115,17 +117,17 @@ class Gateway:
         connection = Connection(
             self._opened, self._greeted, self._ended, config.bulk_window_bytes, PeerLimits.for_clients(config)
         )
-        self._handshakes.add(connection, sock)
+        tunnel = PacedTunnel(context, connection, self.pace, self._worker, TimeQuota(config.client_share))
+        self._handshakes.add(connection, sock, tunnel)
         try:
-            protocol = PacedTunnel(context, connection, self.pace, TimeQuota(config.client_share))
-            raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, sock)
+            await asyncio.get_running_loop().connect_accepted_socket(lambda: tunnel, sock)
             await asyncio.sleep(config.handshake_timeout)
-            if connection in self._handshakes:
-                raw.abort()
         except OSError as error:
             self.log.debug("a client's connection ended before its handshake", error=str(error))
             sock.close()
         finally:
+            if connection in self._handshakes:
+                tunnel.abort()
             self._handshakes.discard(connection)
 
     def _opened(self, connection: Connection) -> None:
@@ -191,7 +193,7 @@ class Gateway:
         room = hello.get("in_flight")
         connection.room = room if isinstance(room, int) else 0
         assert isinstance(transport, PacedTunnel)
-        transport.quota = link.quota
+        transport.set_quota(link.quota)
         self.links.add(link)
         link.up(connection, self.codec, limit)
         link.send_frame([wire.AUTHORITIES, self._authorities])
@@ -298,6 +300,7 @@ class Gateway:
 
     def stop(self) -> None:
         """Close all remaining connections."""
+        self._worker.stop()
         for connection in list(self._handshakes):
             connection.abort("the node has left")
         for link in list(self.links):

@@ -1,8 +1,9 @@
-"""Fair scheduling of client input: all clients share one time slice per event loop iteration.
+"""Fair scheduling of client input: in each event loop iteration, new input and the backlog get a time slice each.
 
-Input is processed in steps, round-robin, until the slice ends. The rest waits for the next iteration with reading
-paused, so members and actors are served however much clients send. A step handles a chunk of socket data (handshakes
-included), one frame, or part of the size estimate for a large frame.
+Input is processed in steps, round-robin, until the slice ends. The rest joins the backlog with reading paused, so
+members, actors and clients that send little are served however much others send.
+A step handles a chunk of socket data, one frame,
+or part of the size estimate for a large frame. TLS handshakes are computed off the loop; see `handshakes`.
 
 Some steps cannot be divided, such as decoding a large call's arguments. Each credential therefore has a `TimeQuota` for
 long steps, and its connections are not read while the quota is exhausted. A stall of `t` seconds occurs at most once
@@ -22,12 +23,16 @@ import asyncio
 import gc
 import ssl
 from collections import deque
+from collections.abc import Callable
 from time import thread_time
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from ringcast.clock import monotonic
 
 from ...security.tunnel import Tunnel
+from .handshakes import HandshakeWorker
+
+T = TypeVar("T")
 
 SLICE = 0.00025
 """Seconds per loop iteration for client input. More would delay other asks, which each take several iterations."""
@@ -86,11 +91,14 @@ class Pace:
     def __init__(self) -> None:
         """Create an idle scheduler."""
         self._waiting: deque[Stepper] = deque()
+        """The clients of the slice that is running."""
+        self._backlog: deque[Stepper] = deque()
         self._unheld: dict[Stepper, None] = {}
         """The waiting clients not yet paused. Tracking them avoids pausing a thousand clients in every slice."""
         self._is_open = False
         self._is_running = False
-        self._until = 0.0
+        self._left = SLICE
+        """Seconds left for new input in this iteration."""
 
     def enter(self, client: Stepper) -> None:
         """Queue a client that has work and is not queued yet, and run steps if the slice has time left."""
@@ -98,7 +106,9 @@ class Pace:
         if not self._is_open:
             self._open()
         if not self._is_running:
-            self._run()
+            self._left = self._run(self._left)
+            self._backlog += self._waiting
+            self._waiting.clear()
 
     def _enqueue(self, client: Stepper) -> None:
         self._waiting.append(client)
@@ -106,25 +116,34 @@ class Pace:
 
     def _open(self) -> None:
         self._is_open = True
-        self._until = monotonic() + SLICE
+        self._left = SLICE
         asyncio.get_running_loop().call_soon(self._close)
 
     def _close(self) -> None:
         self._is_open = False
-        if self._waiting:
+        if self._backlog:
+            self._waiting, self._backlog = self._backlog, self._waiting
             self._open()
-            self._run()
+            try:
+                self._run(SLICE)
+            finally:
+                self._waiting, self._backlog = self._backlog, self._waiting
 
-    def _run(self) -> None:
+    def _run(self, seconds: float) -> float:
+        """Run the waiting clients' steps for up to `seconds`, and return the seconds left."""
+        now = monotonic()
+        until = now + seconds
         self._is_running = True
         try:
-            while self._waiting and (now := monotonic()) < self._until:
+            while self._waiting and now < until:
                 self._step(self._waiting.popleft(), now)
+                now = monotonic()
         finally:
             self._is_running = False
         unheld, self._unheld = self._unheld, {}
         for client in unheld:
             client.hold()
+        return until - now
 
     def _step(self, client: Stepper, now: float) -> None:
         self._unheld.pop(client, None)
@@ -150,11 +169,17 @@ class PacedTunnel(Tunnel):
         quota: The quota for its steps. The credential's quota replaces it after the handshake.
     """
 
-    def __init__(self, context: ssl.SSLContext, inside: asyncio.Protocol, pace: Pace, quota: TimeQuota) -> None:
+    def __init__(
+        self, context: ssl.SSLContext, inside: asyncio.Protocol, pace: Pace, worker: HandshakeWorker, quota: TimeQuota
+    ) -> None:
         """Create the tunnel, with `quota` for the handshake."""
         super().__init__(context, inside, is_server=True)
         self.quota = quota
         self._pace = pace
+        self._worker = worker
+        self._result: ssl.SSLError | None = None
+        """The result of the worker's latest step."""
+        self._awaits_hello = True
         self._encrypted: deque[bytes] = deque()
         self._is_queued = False
         self._is_wanted = True
@@ -168,27 +193,57 @@ class PacedTunnel(Tunnel):
             self.hold()
 
     def _enter(self) -> None:
-        if self._encrypted and self._is_wanted and not self._is_queued:
-            self._is_queued = True
+        if not self._encrypted or not self._is_wanted or self._is_queued:
+            return
+        self._is_queued = True
+        if not self._is_open and not self._is_closing:
+            self.hold()
+            self._incoming.write(self._encrypted.popleft())
+            self._worker.submit(self._compute, self._on_computed, is_first=not self.has_begun)
+        elif self._awaits_hello:  # must not wait in line, because the handshake's timeout is running
+            self._awaits_hello = False
+            if self.step():
+                self._pace.enter(self)
+        else:
             self._pace.enter(self)
 
     def step(self) -> bool:
         """Decrypt and deliver one chunk. Return whether another step can follow."""
         if self._is_wanted:
-            self._decrypt(self._encrypted.popleft())
+            self._deliver(super().data_received, self._encrypted.popleft())
         if not self._encrypted:
             self._resume()
         self._is_queued = self._is_wanted and bool(self._encrypted)
         return self._is_queued
 
-    def _decrypt(self, data: bytes) -> None:
-        if self.is_closing():
+    def set_quota(self, quota: TimeQuota) -> None:
+        """Charge further steps to the credential's quota, now that the hello has been accepted."""
+        self.quota, self._awaits_hello = quota, False
+
+    def _compute(self) -> None:
+        """Advance the handshake on the worker's thread. While `_is_queued`, the loop leaves the TLS state alone."""
+        if not self._is_closing:
+            self._result = self._compute_handshake()
+
+    def _on_computed(self) -> None:
+        self._deliver(self._continue_handshake, self._result)
+        self._is_queued = False
+        if not self._encrypted:
+            self._resume()
+        self._enter()
+
+    def _continue_handshake(self, result: ssl.SSLError | None) -> None:
+        if self._apply_handshake(result):
+            self._read()
+
+    def _deliver(self, handle: Callable[[T], None], what: T) -> None:
+        if self._is_closing:
             return
         try:
-            super().data_received(data)
+            handle(what)
         except Exception as error:  # must not propagate into another client's read callback
-            what = "closed a client's connection after an error while handling its data"
-            asyncio.get_running_loop().call_exception_handler({"message": what, "exception": error})
+            message = "closed a client's connection after an error while handling its data"
+            asyncio.get_running_loop().call_exception_handler({"message": message, "exception": error})
             self.abort()
 
     def hold(self) -> None:

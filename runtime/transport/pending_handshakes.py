@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from ...discovery.address import is_loopback
 from ...discovery.member import Member
 from ...discovery.transport.admission import Admission, Pending, origin_of
+from ...security.tunnel import Tunnel
 from ..config import NodeConfig
 from .connection import Connection
 
@@ -35,8 +36,9 @@ class PendingHandshakes:
 
     def __init__(self, config: NodeConfig, members: Callable[[], Mapping[str, Member]]) -> None:
         """Create an empty set. `members` returns the current view's members by id."""
-        self._pending: Pending[Connection] = Pending(admission_of(config))
+        self._pending: Pending[Connection] = Pending(admission_of(config), self._has_begun)
         self._sockets: dict[Connection, socket.socket] = {}
+        self._tunnels: dict[Connection, Tunnel] = {}
         self._members = members
         self.crowded_out = 0
 
@@ -48,8 +50,8 @@ class PendingHandshakes:
         """Iterate over the connections, oldest first."""
         return iter(self._pending.all())
 
-    def add(self, connection: Connection, sock: socket.socket) -> None:
-        """Add a connection, evicting one if a limit is exceeded."""
+    def add(self, connection: Connection, sock: socket.socket, protocol: object = None) -> None:
+        """Add a connection with its socket's protocol, evicting one if a limit is exceeded."""
         try:
             host: str = sock.getpeername()[0]
             is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_member_host(host)
@@ -58,15 +60,23 @@ class PendingHandshakes:
         connection.peer_host = host
         crowded = self._pending.add(connection, origin_of(host), is_near=is_near)
         self._sockets[connection] = sock
+        if isinstance(protocol, Tunnel):
+            self._tunnels[connection] = protocol
         if crowded is not None:
             self.crowded_out += 1
             with contextlib.suppress(OSError):
                 self._sockets.pop(crowded).shutdown(socket.SHUT_RDWR)
+            if (tunnel := self._tunnels.pop(crowded, None)) is not None:
+                tunnel.abort()  # or it would still answer the input that has already arrived
 
     def discard(self, connection: Connection) -> None:
         """Remove a connection if it is present."""
         self._pending.discard(connection)
         self._sockets.pop(connection, None)
+        self._tunnels.pop(connection, None)
+
+    def _has_begun(self, connection: Connection) -> bool:
+        return connection in self._tunnels and self._tunnels[connection].has_begun
 
     def _is_member_host(self, host: str) -> bool:
         return any(member.address.rpartition(":")[0].strip("[]") == host for member in self._members().values())

@@ -16,8 +16,7 @@ import pytest
 from ringcast import CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.clients import uplink
-from ringcast.runtime.clients.pace import BURST, LONG, Pace, TimeQuota
+from ringcast.runtime.clients.pace import BURST, LONG, SLICE, Pace, TimeQuota
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.frames import framed
@@ -95,6 +94,16 @@ async def test_others_are_served_between_slices_and_clients_take_turns() -> None
     assert ticks >= 15  # 80 steps of a fifth of a millisecond, in slices of a quarter of one
     assert one.held
     assert all(abs(int(left) - int(right)) <= 3 for left, right in map(str.split, order))
+
+
+async def test_new_input_does_not_wait_behind_the_backlog() -> None:
+    pace, heavy, light = Pace(), Worker(TimeQuota(1), 10, SLICE), Worker(TimeQuota(1), 1)
+    pace.enter(heavy)
+    await asyncio.sleep(0)
+    pace.enter(light)
+    assert (light.left, light.held) == (0, 0)
+    assert heavy.left
+    await heavy.done.wait()
 
 
 async def test_a_queued_client_is_paused_once_per_wait() -> None:
@@ -190,14 +199,9 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.alone
-async def test_many_small_clients_of_one_name_are_served_at_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    count, patience = 150, 50.0  # both ends of all handshakes share this thread, so each lasts as long as all together
-    monkeypatch.setattr(uplink, "HANDSHAKE", patience)
-    config = NodeConfig(
-        client_connections=count, client_connections_each=count, handshakes_pending=count, handshake_timeout=patience
-    )
+async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path) -> None:
+    count, patience = 150, 50.0  # more than `handshakes_pending`, so some have to dial again
+    config = NodeConfig(client_connections=count, client_connections_each=count)
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
         clients = [out.client(connect_timeout=patience) for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
@@ -206,7 +210,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(
         now = time.monotonic()
         assert budget.quota.wait(now) < 0  # their handshakes together took much longer than may be at once
         asks = [client.ref(Cart, number % 16).lines() for number, client in enumerate(clients)]
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(patience):
             assert await asyncio.gather(*asks) == [[]] * count
         assert budget.bytes == budget.calls == 0
 
