@@ -15,6 +15,7 @@ nesting deeper than `MAX_DEPTH` extensions or msgpack's limit of 1024 lists and 
 
 from __future__ import annotations
 
+import contextlib
 import operator
 import uuid
 from collections.abc import Callable, Iterable, Sequence
@@ -44,7 +45,9 @@ from .extensions import Code, NeedsPickle, TakeApart
 from .local_objects import local_reason
 from .nesting import MAX_DEPTH, NESTED_FACTOR, check_levels, check_nested_bytes
 from .outdated import Outdated
+from .record_lists import SHORTEST, CompactFrame, Flatten, RecordList, flattener, replaced
 from .records import (
+    RECORD_CODES,
     is_frozen_record,
     name_in_messages,
     take_apart_record,
@@ -68,7 +71,9 @@ _REMAINING_DEPTH_MAX = 511
 _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _NOT_PLAIN = frozenset({list, dict, bytearray, memoryview})
 _NUMBERS = frozenset({type(None), bool, int, float})
+_SCALARS = _NUMBERS | {str}
 _IMMUTABLE = _NUMBERS | {str, complex, bytes, uuid.UUID, Decimal, date, timedelta}
+_BUILT_IN = _IMMUTABLE | _NOT_PLAIN
 
 MEMBERS = Bounds()
 """The decoding limits for cluster members."""
@@ -111,6 +116,8 @@ class Codec(Decoder):
         self._has_tracebacks = has_tracebacks
         self._defines = defines
         self._take_apart: dict[type, TakeApart] = {**extensions.OF_TYPE, **({} if allow_pickle else CONTAINERS)}
+        self._take_apart[RecordList] = Code.RECORDS, self._record_list_parts
+        self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
         self._with_scripts: dict[bool, Codec] = {}
         self._frozen: dict[type, bool] = {}
         self._pack = self._packer()
@@ -235,6 +242,49 @@ class Codec(Decoder):
         finally:
             self._out_of_band = None
 
+    def pack_compact(self, frame: Any, values: Any = None) -> tuple[bytes, list[memoryview]]:
+        """Like `pack_parts`, but pack each list of records among `values` as one extension; see `record_lists`."""
+        compact, is_scalar = frame, True
+        for value in frame if values is None else values:
+            kind: object = type(value)  # pyright: ignore[reportUnknownVariableType]
+            if kind not in _SCALARS:
+                is_scalar = False
+                if kind is list and len(value) >= SHORTEST and (records := self._record_list(value)):
+                    compact = replaced(compact, value, records)
+        if is_scalar:
+            return self.pack(frame), []
+        if compact is not frame:
+            with contextlib.suppress(CodecError):  # raised again below, with a path in the original frame
+                head, apart = self.pack_parts(compact, ())
+                return CompactFrame(head), apart
+        return self.pack_parts(frame, values)
+
+    def _record_list(self, items: list[object]) -> RecordList | None:
+        cls = type(items[0])
+        if cls not in self._flatteners:
+            if cls in _BUILT_IN or not self._is_record(items[0]):
+                return None
+            name, flatten = name_in_messages(cls, has_pickle=self._allow_pickle), flattener(cls)
+            self._flatteners[cls] = (name, flatten) if name and flatten else None
+        known = self._flatteners[cls]
+        if known is None or operator.countOf(map(type, items), cls) != len(items):
+            return None
+        content = known[1](items)
+        return None if content is None else RecordList(cls, known[0], content)
+
+    def _is_record(self, value: object) -> bool:
+        """Return whether `value` is sent as a record. A dataclass may also be an exception or an actor."""
+        try:
+            return (self._take_apart.get(type(value)) or self._take_apart_for(value))[0] in RECORD_CODES
+        except CodecError:
+            return False
+
+    def _record_list_parts(self, records: RecordList) -> object:
+        parts: list[object] = [records.name, records.content]
+        if self._defines and self._defines(records.cls):
+            parts.append({"definition": definition_of(records.cls)})
+        return parts
+
     def copy(self, value: object) -> object:
         """Copy `value` for another actor on this node. Immutable values may be shared.
 
@@ -266,7 +316,7 @@ class Codec(Decoder):
                 return elements.copy()
         elif self._is_shareable(value):
             return value
-        head, apart = self.pack_parts(value, (value,))
+        head, apart = (self.pack_compact if kind is list else self.pack_parts)(value, (value,))
         if not apart:
             return self.unpack(head)
         # Bytes objects are immutable and may be shared; any other memory may not.

@@ -33,6 +33,7 @@ from .explain import TOO_DEEP
 from .extensions import PARTS, Code
 from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
 from .outdated import outdated
+from .record_lists import put_together_records
 from .records import (
     RECORD_CODES,
     check_nothing_dropped,
@@ -88,6 +89,7 @@ class Decoder:
             **extensions.PUT_TOGETHER,
             **{code: self._record_reader(code) for code in RECORD_CODES},
             **{code: _buffer_reader(code) for code in BUFFER_CODES},
+            Code.RECORDS: self._records,
             Code.CONTAINER: put_together_container,
             Code.EXCEPTION: self._error,
             Code.APART: self._received_buffer,
@@ -310,6 +312,11 @@ class Decoder:
         if "attributes" in extras and code in (Code.DATACLASS, Code.STRUCT):
             restore_attributes(record, extras["attributes"])
         return record
+
+    def _records(self, parts: list[Any]) -> object:
+        if self._is_stored or self._bounds != Bounds():
+            raise CodecError("a list of records in one extension is accepted only in the messages of members")
+        return put_together_records(self._class_of(parts), parts[1])
 
     def _class_of(self, parts: list[Any]) -> type:
         return self._classes.resolve(parts[0], _extras(parts).get("definition"))

@@ -62,6 +62,8 @@ class Code(enum.IntEnum):
     STRUCT = 36
     """A msgspec Struct."""
     EXCEPTION = 37
+    RECORDS = 38
+    """A list of records of one class; see `record_lists`."""
 
     BYTEARRAY = 48
     MEMORYVIEW = 49

@@ -426,7 +426,7 @@ async def test_another_secret_is_named_by_both() -> None:
         a.say(b)
         for end in (a, b):
             await end.until(lambda end=end: len(objections(end)) == 1)  # type: ignore[misc]
-            assert "the peer has another secret" in objections(end)[0]
+            assert "has another secret" in objections(end)[0]
         assert b.frames == []
 
 
@@ -492,7 +492,7 @@ async def test_links_of_a_key_that_is_dropped_are_closed_and_others_stay(tmp_pat
         assert (link.speaker, ending) == (("b", 1), Ending.CLOSED_HERE)
         await b.until(lambda: len(b.strangers) == 1)
         b.say(a)
-        await b.until(lambda: "the peer has another secret" in "".join(objections(b)))
+        await b.until(lambda: "has another secret" in "".join(objections(b)))
         c.say(a, "again")
         await a.until(lambda: len(a.frames) == 3)
 

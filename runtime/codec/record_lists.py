@@ -1,0 +1,147 @@
+"""A list of records of one class as a single extension, so that no Python code runs per record.
+
+The parts of `Code.RECORDS` are those of a record (see `records`), with the content ``[code, field names, values,
+padding]``. The values of all records follow each other in one flat list. The padding keeps the records' memory within
+`EXPANSION` times the packed size, however small their values are.
+
+Only members whose hello has `HELLO_KEY` are sent this extension, and only for an argument or result that is such a
+list itself. Stored state and clients' values never contain it. A packed message may be rerouted to a node of release
+0.1.0, for which `CompactFrame.expanded` rewrites it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import operator
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import chain, repeat
+from typing import Any, NamedTuple, cast
+
+import msgpack
+
+from ringcast.errors import CodecError
+
+from .extensions import Code
+from .records import content_of, fields_of, keeps_all_in_dict, put_together_record, slot_names
+
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
+
+HELLO_KEY = "record_lists"
+SHORTEST = 8
+"""Shorter lists are packed faster record by record."""
+
+_RECORD_PADDING = 3
+"""Bytes of padding per record, in addition to one per field."""
+_CODES = (Code.DATACLASS, Code.NAMEDTUPLE, Code.STRUCT)
+
+Flatten = Callable[[list[Any]], list[object] | None]
+"""Returns the content for a list of records, or None if one lacks a field or has further attributes."""
+
+
+class RecordList(NamedTuple):
+    """Stands for a list of records while a frame is packed."""
+
+    cls: type
+    name: str
+    content: list[object]
+
+
+class CompactFrame(bytes):
+    """A packed frame that contains `Code.RECORDS`."""
+
+    def expanded(self) -> bytes:
+        """Return the frame with one extension per record. Builds no value of the application."""
+        return cast("bytes", _msgpack.packb(_msgpack.unpackb(self, ext_hook=_expand, strict_map_key=False)))
+
+
+def _expand(extension: int, payload: bytes) -> object:
+    if extension != Code.RECORDS:
+        return _msgpack.ExtType(extension, payload)
+    name, (code, names, values, _), *extras = _msgpack.unpackb(payload, strict_map_key=False)
+    records = [[name, content] for content in _contents(code, names, values)]
+    records[0] += extras
+    return [_msgpack.ExtType(code, _msgpack.packb(parts)) for parts in records]
+
+
+def replaced(value: Any, old: object, new: object, levels: int = 3) -> Any:
+    """Return a frame with `new` in place of the argument or result `old`. Long containers are not searched."""
+    if value is old:
+        return new
+    kind = type(cast("object", value))
+    if not levels or (kind is not list and kind is not dict) or len(value) > 32:
+        return value
+    if kind is list:
+        return [replaced(item, old, new, levels - 1) for item in value]
+    return {key: replaced(item, old, new, levels - 1) for key, item in value.items()}
+
+
+def flattener(cls: type[Any]) -> Flatten | None:
+    """Return the function that flattens lists of `cls`, or None if its instances must be sent one by one."""
+    code, _ = content_of(cls) or (0, None)
+    has_dict = cls.__dictoffset__ != 0
+    if code == Code.DATACLASS and set(slot_names(cls)) == set(() if has_dict else fields_of(cls)):
+        names = list(fields_of(cls))
+    elif code == Code.NAMEDTUPLE and not has_dict:
+        names = list(cls._fields)
+    elif code == Code.STRUCT and not cls.__struct_config__.dict:
+        names = list(cls.__struct_fields__)
+    else:
+        return None
+    if not names:
+        return None
+    fields: Callable[[Any], Any] = operator.itemgetter(*names) if has_dict else operator.attrgetter(*names)
+
+    def flatten(records: list[Any]) -> list[object] | None:
+        if has_dict:
+            records = list(map(vars, records))
+            if sum(map(len, records)) != len(records) * len(names):
+                return None
+        try:
+            rows = map(fields, records)
+            values = list(chain.from_iterable(rows) if len(names) > 1 else rows)
+        except (KeyError, AttributeError):
+            return None
+        return [int(code), names, values, " " * (len(records) * _RECORD_PADDING + len(values))]
+
+    return flatten
+
+
+def put_together_records(cls: type[Any], content: Any) -> list[object]:
+    """Rebuild a list of records, each as `put_together_record` would."""
+    code, names, values, padding = content
+    if code not in _CODES or list(map(type, content)) != [int, list, list, str] or not names:
+        raise CodecError("a received list of records is malformed")
+    count, rest = divmod(len(values), len(names))
+    if rest or not count or len(padding) < count * _RECORD_PADDING + len(values):
+        raise CodecError("a received list of records is malformed: its lengths do not match")
+    contents = _contents(code, names, values)
+    records = [put_together_record(code, cls, next(contents))]  # also checks the class and the names
+    if code == Code.NAMEDTUPLE and len(names) == len(cls._fields):
+        return list(map(cast("Any", tuple).__new__, repeat(cls), _rows(values, len(names))))
+    if code == Code.DATACLASS and names == list(fields_of(cls)) and (cls.__dictoffset__ == 0 or keeps_all_in_dict(cls)):
+        return records + _dataclasses(cls, names, values[len(names) :])
+    return records + [put_together_record(code, cls, fields) for fields in contents]
+
+
+def _dataclasses(cls: type[Any], names: list[str], values: list[object]) -> list[object]:
+    """Build dataclasses that have exactly these fields, one field of all records at a time."""
+    records: list[object] = list(map(object.__new__, repeat(cls, len(values) // len(names))))
+    dicts: list[Any] = list(map(vars, records)) if cls.__dictoffset__ else []
+    for index, name in enumerate(fields_of(cls)):  # interned, unlike `names`
+        column = values[index :: len(names)]
+        if cls.__dictoffset__:
+            deque(map(operator.setitem, dicts, repeat(name), column), 0)
+        else:
+            deque(map(inspect.getattr_static(cls, name).__set__, records, column), 0)
+    return records
+
+
+def _rows(values: list[object], width: int) -> Iterator[tuple[object, ...]]:
+    return zip(*[iter(values)] * width, strict=True)
+
+
+def _contents(code: int, names: list[str], values: list[object]) -> Iterator[object]:
+    """Yield the content that each record has in an extension of its own."""
+    for row in _rows(values, len(names)):
+        yield [list(row), None] if code == Code.NAMEDTUPLE else dict(zip(names, row, strict=True))
