@@ -79,7 +79,8 @@ async def compare(mirror: Mirror, codec: Codec, title: str, cls: Any, rounds: in
         await mirror.echo(lines)
         asks.append((time.perf_counter() - began) / RECORDS * 1e6)
     return [
-        Comparison(f"{title}: packed and unpacked", "µs a record", ours, "msgspec", theirs),
+        Comparison(f"{title}: packed and unpacked", "µs a record", ours, at_most=1.5),
+        Comparison(f"{title}: the same", "µs a record", ours, "msgspec", theirs),
         Comparison(f"{title}: to a remote actor and back", "µs a record", median(asks), at_most=1.5),
     ]
 

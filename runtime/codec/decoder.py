@@ -80,7 +80,8 @@ class Decoder:
         self._classes = ClassResolver(may_import=allow_pickle, own_only=bounds.is_for_own_classes)
         self._decode_depth = 0
         self._bounds = bounds
-        self._unchecked_bytes = SMALL if bounds == Bounds() else -1  # payloads up to this size need no `admit`
+        self._is_for_members = bounds == Bounds()
+        self._unchecked_bytes = SMALL if self._is_for_members else -1  # payloads up to this size need no `admit`
         self._nested_left: int = 0  # bytes that further nested payloads may have
         self._substitute: Substitute | None = None
         self._is_stored = False
@@ -314,7 +315,7 @@ class Decoder:
         return record
 
     def _records(self, parts: list[Any]) -> object:
-        if self._is_stored or self._bounds != Bounds():
+        if self._is_stored or not self._is_for_members:
             raise CodecError("a list of records in one extension is accepted only in the messages of members")
         return put_together_records(self._class_of(parts), parts[1])
 

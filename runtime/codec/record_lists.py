@@ -11,7 +11,6 @@ list itself. Stored state and clients' values never contain it. A packed message
 
 from __future__ import annotations
 
-import inspect
 import operator
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -23,13 +22,13 @@ import msgpack
 from ringcast.errors import CodecError
 
 from .extensions import Code
-from .records import content_of, fields_of, keeps_all_in_dict, put_together_record, slot_names
+from .records import content_of, fields_of, layout_of, put_together_record, slot_names
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
 HELLO_KEY = "record_lists"
-SHORTEST = 8
-"""Shorter lists are packed faster record by record."""
+SHORTEST = 12
+"""Shorter lists are packed as fast record by record."""
 
 _RECORD_PADDING = 3
 """Bytes of padding per record, in addition to one per field."""
@@ -62,6 +61,12 @@ def _expand(extension: int, payload: bytes) -> object:
     records = [[name, content] for content in _contents(code, names, values)]
     records[0] += extras
     return [_msgpack.ExtType(code, _msgpack.packb(parts)) for parts in records]
+
+
+def is_plain_list(value: object) -> bool:
+    """Return whether `value` is a list that gains nothing from `Codec.pack_compact`."""
+    items: Any = value
+    return type(value) is list and (len(items) < SHORTEST or "__match_args__" not in items[0].__class__.__dict__)
 
 
 def replaced(value: Any, old: object, new: object, levels: int = 3) -> Any:
@@ -119,21 +124,22 @@ def put_together_records(cls: type[Any], content: Any) -> list[object]:
     records = [put_together_record(code, cls, next(contents))]  # also checks the class and the names
     if code == Code.NAMEDTUPLE and len(names) == len(cls._fields):
         return list(map(cast("Any", tuple).__new__, repeat(cls), _rows(values, len(names))))
-    if code == Code.DATACLASS and names == list(fields_of(cls)) and (cls.__dictoffset__ == 0 or keeps_all_in_dict(cls)):
-        return records + _dataclasses(cls, names, values[len(names) :])
+    if code == Code.DATACLASS and names == list(fields_of(cls)):
+        return records + _dataclasses(cls, count - 1, values[len(names) :])
     return records + [put_together_record(code, cls, fields) for fields in contents]
 
 
-def _dataclasses(cls: type[Any], names: list[str], values: list[object]) -> list[object]:
-    """Build dataclasses that have exactly these fields, one field of all records at a time."""
-    records: list[object] = list(map(object.__new__, repeat(cls, len(values) // len(names))))
+def _dataclasses(cls: type[Any], count: int, values: list[object]) -> list[object]:
+    """Build dataclasses from values for exactly their fields, one field of all records at a time."""
+    layout = layout_of(cls)
+    records: list[object] = list(map(object.__new__, repeat(cls, count)))
     dicts: list[Any] = list(map(vars, records)) if cls.__dictoffset__ else []
-    for index, name in enumerate(fields_of(cls)):  # interned, unlike `names`
-        column = values[index :: len(names)]
-        if cls.__dictoffset__:
-            deque(map(operator.setitem, dicts, repeat(name), column), 0)
+    for index, name in enumerate(layout.fields):
+        column = values[index :: len(layout.fields)]
+        if name in layout.slots:
+            deque(map(getattr(cls, name).__set__, records, column), 0)
         else:
-            deque(map(inspect.getattr_static(cls, name).__set__, records, column), 0)
+            deque(map(operator.setitem, dicts, repeat(name), column), 0)
     return records
 
 

@@ -84,7 +84,7 @@ def record_builder(code: int, cls: type[Any]) -> Callable[[Any], object]:
     general = functools.partial(_PUT_TOGETHER[code], cls)
     if code != Code.DATACLASS:
         return general
-    layout = _layout_of(cls)
+    layout = layout_of(cls)
     names, new = frozenset(layout.fields), object.__new__
 
     def into_dict(content: dict[str, object]) -> object:
@@ -254,7 +254,7 @@ def _enum(cls: type[Any], content: Any) -> object:
 
 
 @dataclass(frozen=True, slots=True)
-class _Layout:
+class Layout:
     """The field layout of a dataclass.
 
     Attributes:
@@ -266,15 +266,16 @@ class _Layout:
     slots: frozenset[str]
 
 
-_layouts: weakref.WeakKeyDictionary[type[Any], _Layout] = weakref.WeakKeyDictionary()
+_layouts: weakref.WeakKeyDictionary[type[Any], Layout] = weakref.WeakKeyDictionary()
 
 
-def _layout_of(cls: type[Any]) -> _Layout:
+def layout_of(cls: type[Any]) -> Layout:
+    """Return the cached layout of a dataclass; raise `CodecError` for any other class."""
     layout = _layouts.get(cls)
     if layout is None:
         if not dataclasses.is_dataclass(cls) or not _has_only_fields(cls):
             raise CodecError(f"{cls!r} is not a dataclass here")
-        layout = _Layout({field.name: field for field in dataclasses.fields(cls)}, frozenset(_slots(cls)))
+        layout = Layout({field.name: field for field in dataclasses.fields(cls)}, frozenset(_slots(cls)))
         _layouts[cls] = layout
     return layout
 
@@ -285,11 +286,11 @@ def fields_of(cls: type[Any]) -> dict[str, dataclasses.Field[Any]]:
     Raises:
         CodecError: If `cls` is not a dataclass that its fields fully describe.
     """
-    return _layout_of(cls).fields
+    return layout_of(cls).fields
 
 
 def _dataclass(cls: type[Any], content: dict[str, object]) -> object:
-    layout = _layout_of(cls)
+    layout = layout_of(cls)
     check_names(content)
     record = object.__new__(cls)
     attributes: dict[str, object] | None = getattr(record, "__dict__", None)

@@ -1,0 +1,100 @@
+"""The CPU time of an idle node, one process each, with the default timing on the loopback and on a network.
+
+The bare program has the wake-ups that failure detection and leases need, and nothing else. In each interval it pings
+one peer and asks all peers for a lease, and it answers theirs. It uses one blocking UDP socket, without an event loop,
+encryption or decoding. Linux only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import mean, median
+
+from benchmarks.child import Child, ready
+from benchmarks.comparison import Comparison
+from ringcast import Node, NodeConfig, Seeds, run
+from ringcast.runtime.config import PROFILES
+
+NODES = 3
+SECONDS = 5.0
+_HOST = "127.0.0.1"
+
+
+def cpu_seconds(pid: str, thread: str) -> float:
+    """Return the CPU time of a process's threads whose id matches the pattern `thread`."""
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob(f"{thread}/schedstat")) / 1e9
+
+
+def start(stack: contextlib.ExitStack, role: str, profile: str) -> list[tuple[str, str]]:
+    """Start a cluster, and return the ids of each process and of its membership thread."""
+    addresses, ids = list[str](), list[tuple[str, str]]()
+    for _ in range(NODES):
+        address, pid, thread = stack.enter_context(Child(__name__, None, role, profile, *addresses)).address.split()
+        addresses.append(address)
+        ids.append((pid, thread))
+    return ids
+
+
+def percentages(groups: list[list[tuple[str, str]]], seconds: float) -> list[float]:
+    """Return each group's mean share of a core during the next `seconds`."""
+    began, before = time.monotonic(), [mean(cpu_seconds(*ids) for ids in group) for group in groups]
+    time.sleep(seconds)
+    took, after = time.monotonic() - began, [mean(cpu_seconds(*ids) for ids in group) for group in groups]
+    return [(now - then) / took * 100 for then, now in zip(before, after, strict=True)]
+
+
+def measure(rounds: int, scale: float) -> Iterator[Comparison]:
+    os.environ.setdefault("RINGCAST_LOG", "critical")
+    for profile in ("local", "lan") if scale >= 0.1 else ("local",):
+        with contextlib.ExitStack() as stack:
+            nodes, bares = start(stack, "node", profile), start(stack, "bare", profile)
+            time.sleep(SECONDS * scale)  # until the news of the joins has been gossiped
+            groups = [nodes, [(pid, "*") for pid, _ in nodes], bares]
+            taken = [percentages(groups, max(SECONDS * scale, 0.5)) for _ in range(rounds)]
+        membership, process, floor = map(median, zip(*taken, strict=True))
+        name = f"{NODES} idle nodes, profile {profile}"
+        yield Comparison(f"{name}: membership of each", "% of a core", membership, at_most=0.2)
+        yield Comparison(f"{name}: the whole process", "% of a core", process, "bare program", max(floor, 1e-6))
+
+
+async def node(profile: str, seeds: list[str]) -> None:
+    discovery = [Seeds(seeds)] if seeds else []
+    async with Node(cluster="speed-idle", discovery=discovery, config=NodeConfig(profile=profile)) as started:
+        thread = started._membership._thread
+        assert thread is not None
+        ready(f"{started.address} {os.getpid()} {thread._thread.native_id}")
+        await asyncio.Event().wait()
+
+
+def bare(interval: float, ports: set[int]) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.bind((_HOST, 0))
+        ready(f"{udp.getsockname()[1]} {os.getpid()} *")
+        while True:
+            for port in (*list(ports)[:1], *ports):
+                udp.sendto(b"request", (_HOST, port))
+            due = time.monotonic() + interval
+            with contextlib.suppress(TimeoutError):
+                while (left := due - time.monotonic()) > 0:
+                    udp.settimeout(left)
+                    data, peer = udp.recvfrom(64)
+                    ports.add(peer[1])
+                    if data == b"request":
+                        udp.sendto(b"answer", peer)
+
+
+if __name__ == "__main__":
+    match sys.argv[3:]:
+        case ["node", name, *others]:
+            run(node(name, others))
+        case [_, name, *others]:
+            bare(PROFILES[name].renewal, set(map(int, others)))
+        case _:
+            sys.exit("run `python -m benchmarks speed idle`")
