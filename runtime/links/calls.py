@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
 """Immutable types, which are passed between actors of one node without copying."""
 
-PLAIN = frozenset({int, str, float, bool, type(None), dict, list, tuple})
-"""Types that are packed inline in the frame. Any other type may be, or contain, a large buffer."""
+PLAIN = frozenset({int, str, float, bool, type(None), dict, tuple})
+"""Types that are packed inline, as are most lists (`is_plain_list`). Others may be, or contain, a large buffer."""
 
 
 class Reader(Protocol):

@@ -18,6 +18,7 @@ from ringcast.errors import HandshakeRefused
 
 from ...actors.naming import main_module_name
 from ...security.channels import LINKS
+from ..codec import record_lists
 from ..transport.frames import PROTOCOL
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ class Handshake:
             "max_message": self._config.max_message_bytes,
             "in_flight": self._config.link_in_flight_bytes,
             "dials": dials,
+            record_lists.HELLO_KEY: True,
             "accepts": list(self._trust.accepted),
         }
 

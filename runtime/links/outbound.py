@@ -18,6 +18,7 @@ from ...discovery.lease_gate import boot_time
 from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
+from ..codec.record_lists import CompactFrame, is_plain_list
 from ..codec.segments import lengths_of
 from ..flow.in_flight import Account
 from ..transport import frames as wire
@@ -113,13 +114,18 @@ class Outbound:
         self._waited = 0
         """The value of `account.waiting` at the start of the current read."""
         self._defined: dict[int, Message] = {}
+        self.reads_record_lists = False
         self.use(codec)
 
     def use(self, codec: Codec) -> None:
         """Switch to the codec negotiated with the peer."""
         self.codec = codec
         self.pack = codec.pack
-        self.pack_parts = codec.pack_parts
+        self.pack_parts = codec.pack_compact if self.reads_record_lists else codec.pack_parts
+
+    def readable(self, frame: bytes) -> bytes:
+        """Return a frame that was packed for another connection in a form that this peer can decode."""
+        return frame.expanded() if type(frame) is CompactFrame and not self.reads_record_lists else frame
 
     def connect_soon(self) -> None:
         """Start connecting in the background. Implemented by `Link`."""
@@ -374,7 +380,7 @@ class Outbound:
     def reply(self, number: int, value: Any) -> None:
         """Send the reply to a peer's ask."""
         try:
-            if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND):
+            if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND) or is_plain_list(value):
                 pack = self.pack  # an instance attribute is faster to call through a local
                 frame = pack([REPLY, number, value])
                 if len(frame) < wire.PIECE_BYTES and self.is_up:
@@ -427,7 +433,7 @@ class Outbound:
         self._drop_kept()
         for incarnation, number, frame, buffers in kept:
             if self.incarnation in (0, incarnation):  # a later incarnation may reuse call numbers
-                self._send_answer(number, frame, buffers)
+                self._send_answer(number, self.readable(frame), buffers)
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply to a peer's call."""

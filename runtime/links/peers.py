@@ -32,6 +32,7 @@ from ...security.channels import LINKS
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import explained, has_expired
 from ...security.tunnel import Tunnel
+from ..codec import record_lists
 from ..codec.codec import Codec
 from ..transport.connection import Connection
 from ..transport.frames import BYE, framed
@@ -394,7 +395,7 @@ class Peers:
         connection = self._connection(self._accepted, self._on_hello, self._ended)
         context = self.trust.serving(LINKS)
         protocol = connection if context is None else Tunnel(context, connection, is_server=True)
-        self._greeting.add(connection, sock)
+        self._greeting.add(connection, sock, protocol)
         raw: asyncio.Transport | None = None
         try:
             raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, sock)
@@ -484,6 +485,7 @@ class Peers:
         link.incarnation = int_field(hello, "incarnation")
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
         codec = codec.with_scripts(own=hello.get("script") != main_module_name())
+        link.reads_record_lists = hello.get(record_lists.HELLO_KEY) is True
         link.up(connection, codec, self.handshake.max_message(hello))
         self.on_up(link.peer)
 

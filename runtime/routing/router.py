@@ -38,6 +38,7 @@ from ..activation.envelope import Envelope
 from ..activation.ownership import check_not_fenced
 from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
+from ..codec.record_lists import is_plain_list
 from ..flow.in_flight import InFlight
 from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
@@ -190,7 +191,7 @@ class Router:
                 asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, args[0]]
             else:
                 for arg in args:
-                    if type(arg) not in PLAIN:
+                    if type(arg) not in PLAIN and not is_plain_list(arg):
                         return self._ask(ref, route, message, args, kwargs, None)
                 asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, *args]
             pack = link.pack
@@ -378,12 +379,12 @@ class Router:
             return None if accepted is None else self.deadlines.accepted(accepted, route, message, self.ask_timeout)
         if len(args) == 1:  # the most common case: avoids a loop and a list resize
             [arg] = args
-            if type(arg) not in PLAIN:
+            if type(arg) not in PLAIN and not is_plain_list(arg):
                 return self._tell(ref, route, message, args, kwargs)
             told = [TELL, message.number, route.key, self.routes.view_number, arg]
         else:
             for arg in args:
-                if type(arg) not in PLAIN:
+                if type(arg) not in PLAIN and not is_plain_list(arg):
                     return self._tell(ref, route, message, args, kwargs)
             told = [TELL, message.number, route.key, self.routes.view_number, *args]
         pack = link.pack

@@ -363,7 +363,7 @@ class Routes:
             ):
                 refused += 1
                 continue
-            if link is None or call is None or parcel.is_large:
+            if link is None or call is None or parcel.is_large or not link.reads_record_lists:
                 route.credit -= self._send_one(route, parcel)
                 continue
             parcel.is_sent = True  # `_send_one` for a small ask, written out
@@ -406,6 +406,8 @@ class Routes:
         call = self._calls.get(parcel.number)
         if (taken is not None and taken.done()) or (parcel.number and call is None):
             return 0
+        if link is not None and not link.reads_record_lists:
+            parcel.frame = link.readable(parcel.frame)
         is_large = parcel.is_large
         if link is not None and is_large and (error := link.too_large(parcel.size)) is not None:
             self._refuse(parcel, error)

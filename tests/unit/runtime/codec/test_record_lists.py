@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
+from unittest import mock
 
 import msgspec
 import pytest
@@ -13,7 +14,7 @@ from ringcast import Actor, CodecError, handler, submit
 from ringcast.discovery.msgpack_check import EXPANSION
 from ringcast.runtime.codec.buffers import OUT_OF_BAND
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.codec.record_lists import HELLO_KEY, SHORTEST, CompactFrame
+from ringcast.runtime.codec.record_lists import HELLO_KEY, SHORTEST, CompactFrame, put_together_records
 from ringcast.runtime.links.hello import Handshake
 from tests.unit.runtime.codec.test_bounds import CLIENTS, ext, make_codec, peak_memory
 from tests.unit.runtime.places import REMOTE, a_place
@@ -51,8 +52,9 @@ class Failure(Exception):
     a: Any
 
 
+DECODE = "ringcast.runtime.codec.decoder.put_together_records"
 CLASSES = {Plain: Code.DATACLASS, Slotted: Code.DATACLASS, Pair: Code.NAMEDTUPLE, Struct: Code.STRUCT}
-VALUES: list[Any] = [None, 1 << 70, 0.5, "text", b"bytes", (1, [2]), {(1,): {2}}, Plain(Pair(1))]
+VALUES: list[Any] = [None, 1 << 70, 0.5, "text", b"bytes", (1, [2]), {(1,): {2}}, Plain(Pair(1))] * 2
 
 
 def packed(cls: type, code: int, names: Any, values: Any, padding: Any = None) -> bytes:
@@ -81,7 +83,7 @@ def test_irregular_lists_are_packed_record_by_record() -> None:
 
 
 def test_an_error_names_the_record() -> None:
-    with pytest.raises(CodecError, match=r"frame\[0\]\[8\]\.a"):
+    with pytest.raises(CodecError, match=r"frame\[0\]\[16\]\.a"):
         make_codec().pack_compact([[Plain(value) for value in (*VALUES, object())]])
 
 
@@ -127,7 +129,7 @@ class Mirror(Actor):
         return records
 
 
-@pytest.mark.parametrize("count", [SHORTEST, 8000], ids=["small", "large"])
+@pytest.mark.parametrize("count", [SHORTEST, 5000], ids=["small", "large"])
 async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     records, hello = [Plain(number) for number in range(count)], Handshake.hello
 
@@ -136,11 +138,14 @@ async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypa
 
     async with a_place(REMOTE) as place:
         mirror, link = place.node.ref(Mirror, 0), place.node._parts.peers.link(place.owner.id)
-        assert await mirror.echo(records) == records
+        assert await mirror.echo([]) == []
+        with mock.patch(DECODE, wraps=put_together_records) as decode:
+            assert await mirror.echo(records) == records
+        assert decode.call_count == 2
         assert link.connection is not None
         link.down(link.connection, "the peer is downgraded")
         assert isinstance(link.pack_parts([records])[0], CompactFrame)
         monkeypatch.setattr(Handshake, "hello", older_hello)
-        monkeypatch.delattr("ringcast.runtime.codec.decoder.put_together_records")
+        monkeypatch.delattr(DECODE)
         assert await submit(mirror.echo, records) == records
         assert await mirror.echo(records) == records
