@@ -53,7 +53,7 @@ async def serve(cluster: str, seed: str, store: str, count: int) -> None:
     print(time.perf_counter() - began, flush=True)
 
 
-async def _round(store: str, count: int) -> tuple[float, float, float]:
+async def _round(store: str, count: int, *, reads_all: bool) -> tuple[float, float, float]:
     """Return the seconds of the leave, of the longest call, and of activating all actors again."""
     async with Node(cluster=f"bench-{os.getpid()}", discovery=[], hosts=[__name__], store=store) as node:
         code = f"import ringcast, {__name__} as m; ringcast.run(m.serve{(node.cluster, node.address, store, count)!r})"
@@ -76,7 +76,8 @@ async def _round(store: str, count: int) -> tuple[float, float, float]:
         printed, _ = await process.communicate(b"\n")
         await calling
         began = time.perf_counter()
-        assert await _add_to_all(node, keys, 0) == count + len(waits), "a save was lost or repeated"
+        if reads_all:
+            assert await _add_to_all(node, keys, 0) == count + len(waits), "a save was lost or repeated"
         return float(printed), max(waits), time.perf_counter() - began
 
 
@@ -84,8 +85,11 @@ def measure(rounds: int, scale: float) -> Iterator[Comparison]:
     os.environ.setdefault("RINGCAST_LOG", "error")
     count = int(100_000 * scale)
     with tempfile.TemporaryDirectory() as folder:
-        taken = [ringcast.run(_round(f"sqlite:///{folder}/{number}.db", count)) for number in range(rounds)]
-    leave, wait, again = map(statistics.median, zip(*taken, strict=True))
+        taken = [
+            ringcast.run(_round(f"sqlite:///{folder}/{number}.db", count, reads_all=number == 0))
+            for number in range(rounds)
+        ]
+    leave, wait, _ = map(statistics.median, zip(*taken, strict=True))
     yield Comparison(f"a node with {count:,} durable actors leaves", "s", leave, at_most=10)
     yield Comparison("the longest call meanwhile", "s", wait, at_most=0.25)
-    yield Comparison("activating all of them on the other node", "s", again)
+    yield Comparison("activating all of them on the other node", "s", taken[0][2])

@@ -1,0 +1,47 @@
+"""Deactivates idle durable actors before their node announces that it leaves.
+
+From the announcement on, a call waits until all actors of its partition have stopped here. Before it, a call just
+activates its actor again from the store. So the time that it takes to stop very many actors is best spent before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, cast
+
+from ringcast.clock import monotonic
+
+from ...actors.actor import Actor
+from ...discovery.partitions.groups import BUILT_IN
+from ..flow.slices import run_slice
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from .durable_cell import DurableCell
+
+MANY = 5000
+"""The number of activations from which stopping them delays calls noticeably."""
+
+PAUSE = 0.001
+"""Seconds between slices. A loop that never sleeps keeps the GIL from the SQLite thread, which delays saves."""
+
+
+async def release_idle(host: Host) -> None:
+    """Deactivate the durable actors that have no work of their own, no `on_stop`, and no call meanwhile."""
+    if host.count() < MANY or not host.lifecycle.has_successors():
+        return
+    began = monotonic()
+
+    def is_unused(cell: Cell) -> bool:
+        if cell.spawn_state is not None or cell.retiring is not None or cell.last_used > began:
+            return False
+        return cell.is_idle and not (cell.children or cast("DurableCell", cell).reminders.known)
+
+    for kind in list(host.kinds.by_name.values()):
+        if not kind.cells or not kind.is_durable or kind.group == BUILT_IN:
+            continue
+        if kind.actor.options.idle_after is not None and kind.actor.cls.on_stop is Actor.on_stop:
+            job = host.retire_each(kind.pages.walk(), "idle", is_unused)  # "idle" keeps their watchers
+            while not run_slice(job):  # noqa: ASYNC110
+                await asyncio.sleep(PAUSE)
