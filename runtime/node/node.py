@@ -44,6 +44,7 @@ from ...security.channels import CLIENTS, CONTROL, LINKS
 from ...security.material import Certificates
 from ...security.secret import Where
 from ..config import NodeConfig
+from ..durable.early_release import release_idle
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
@@ -369,6 +370,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
 
     async def _hand_over(self, patience: float) -> None:
         """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
+        if patience:
+            await release_idle(self._host)
         await self._shared.drain(patience)
         with contextlib.suppress(Exception):
             await self._membership.announce_leaving()
