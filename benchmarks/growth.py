@@ -1,6 +1,9 @@
 """Check that ten times as much takes ten times as long: ``python -m benchmarks growth [CURVE ...]``.
 
 Each curve gives the process's CPU time per item and the longest iteration of the event loop, from 100 to 100,000 items.
+Garbage collections are left out of the iterations, and the longest is printed at the end of the row. The curves named
+``bare-…`` use asyncio alone: they show what it costs to start, wake or cancel so many tasks at once.
+
 ``--quick`` counts executed lines of Python at two small sizes instead. That does not depend on the machine's load, but
 cannot see work inside C. The exit code is 1 if a curve bends.
 """
@@ -14,6 +17,7 @@ import math
 import os
 import selectors
 import sys
+import threading
 import time
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -35,6 +39,8 @@ BEND, QUICK_BEND = 3.0, 1.5
 """The most that the cost per item may grow from one size to the next. Times also grow with cache misses."""
 QUICK_STEP = 80_000
 """The most lines in one loop iteration, for work that the node cuts into slices."""
+QUICK_ATTEMPTS = 3
+"""Timers that fire on a stalled machine add lines, so a curve fails only if it does so in each attempt."""
 POINT_SECONDS = 8.0
 """Without ``--full``, a size is left out if it is expected to take longer."""
 
@@ -46,6 +52,7 @@ class Point:
     size: int
     each: float
     longest_step: float
+    longest_collection: float
 
 
 class Meter(selectors.DefaultSelector):
@@ -53,10 +60,10 @@ class Meter(selectors.DefaultSelector):
 
     def __init__(self, *, counts_lines: bool) -> None:
         super().__init__()
-        self.each = self.longest_step = 0.0
+        self.each = self.longest_step = self.longest_collection = 0.0
         self._counts_lines = counts_lines
         self._lines = 0
-        self._step_began = 0.0
+        self._step_began = self._collection_began = 0.0
         self._is_on = False
 
     def _trace(self, frame: FrameType, event: str, _: object) -> Any:
@@ -65,6 +72,16 @@ class Meter(selectors.DefaultSelector):
 
     def _now(self) -> float:
         return self._lines if self._counts_lines else time.thread_time() * 1e6
+
+    def _on_collection(self, phase: str, _: object) -> None:
+        if threading.current_thread() is not threading.main_thread():
+            return
+        if phase == "start":
+            self._collection_began = self._now()
+        else:
+            took = self._now() - self._collection_began
+            self._step_began += took
+            self.longest_collection = max(self.longest_collection, took)
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if self._is_on:
@@ -80,11 +97,13 @@ class Meter(selectors.DefaultSelector):
         self._is_on, self._step_began = True, self._now()
         if self._counts_lines:
             sys.settrace(self._trace)
+        gc.callbacks.append(self._on_collection)
         try:
             yield
             await asyncio.sleep(0)
         finally:
             sys.settrace(tracing)
+            gc.callbacks.remove(self._on_collection)
             self._is_on = False
         self.each = (self._lines if self._counts_lines else (time.process_time() - began) * 1e6) / items
 
@@ -100,7 +119,7 @@ def measure(curve: Curve, size: int, *, counts_lines: bool) -> Point:
             runner.run(curve.run(size, meter.measure))
     finally:
         gc.enable()
-    return Point(size, meter.each, meter.longest_step)
+    return Point(size, meter.each, meter.longest_step, meter.longest_collection)
 
 
 def timed(curve: Curve, seconds: float) -> list[Point]:
@@ -111,6 +130,16 @@ def timed(curve: Curve, seconds: float) -> list[Point]:
         began = time.process_time()
         points.append(measure(curve, size, counts_lines=False))
         if size >= curve.largest or (len(points) > 1 and 10 * (time.process_time() - began) > seconds):
+            break
+    return points
+
+
+def counted(curve: Curve) -> list[Point]:
+    """Count a curve's lines at the quick sizes."""
+    points: list[Point] = []
+    for _ in range(QUICK_ATTEMPTS):
+        points = [measure(curve, size, counts_lines=True) for size in QUICK_SIZES]
+        if not verdict(curve, points, is_quick=True):
             break
     return points
 
@@ -163,12 +192,14 @@ def main(arguments: list[str]) -> int:
     for name in options.curves or [name for name, curve in CURVES.items() if curve.is_quick or not options.quick]:
         curve = CURVES[name]
         if options.quick:
-            points = [measure(curve, size, counts_lines=True) for size in QUICK_SIZES]
+            points = counted(curve)
         else:
             points = results[name] = timed(curve, math.inf if options.full else POINT_SECONDS)
         wrong = verdict(curve, points, is_quick=options.quick)
         has_failed |= bool(wrong)
         cells = "".join(f"{point.each:,.1f} ({point.longest_step / 1000:,.1f})".rjust(19) for point in points)
+        if curve.collects and not options.quick:
+            cells += f"  collection: {points[-1].longest_collection / 1000:,.0f} ms"
         print(f"{name + '*' * curve.is_sliced:<15}{cells}  {wrong}".rstrip(), flush=True)
     if options.svg:
         draw(options.svg, results)

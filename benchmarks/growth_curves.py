@@ -30,6 +30,7 @@ from ringcast import (
     props,
     submit,
     tell,
+    using,
 )
 from ringcast.runtime.stores import Claim, MemoryStore, Reply, Write
 from ringcast.runtime.stores.sqlite import SQLiteStore
@@ -262,6 +263,17 @@ async def join(size: int, measure: Measure) -> None:
             await asyncio.to_thread(asyncio.run, visit())
 
 
+async def fence(size: int, measure: Measure) -> None:
+    """End keyed actors that have `on_stop`, because their node starts over as it does when declared lost."""
+    async with a_node() as node:
+        await activate(node, Polite, range(size))
+        events.expect(size)
+        async with measure(size):
+            node._membership.dissolve("a benchmark fences its node")
+            await events.wait()
+        await node.ref(Plain, 0).ping()
+
+
 async def beside_streams(size: int, measure: Measure) -> None:
     """Stop an actor while another has open streams."""
     async with a_node() as node:
@@ -312,6 +324,49 @@ async def cancel(size: int, measure: Measure, cls: type[Desk] = Desk) -> None:
 async def cancel_queued(size: int, measure: Measure) -> None:
     """Cancel waiting calls in a mailbox that has room for all of them."""
     await cancel(size, measure, WideDesk)
+
+
+async def expire(size: int, measure: Measure) -> None:
+    """Time out the calls that wait for a busy actor."""
+
+    def failed(call: asyncio.Task[None]) -> None:
+        call.exception()
+        events.tick()
+
+    async with a_node() as node:
+        work = submit(node.ref(Desk, 0).work)
+        desk = using(node.ref(Desk, 0), timeout=0.2 + size / 15_000)
+        events.expect(size)
+        for _ in range(size):
+            submit(desk.ping).add_done_callback(failed)
+        async with measure(size):
+            await events.wait()
+        work.cancel()
+
+
+async def bare_gather(size: int, measure: Measure) -> None:
+    """Gather coroutines that yield once; compare with stop."""
+    async with measure(size):
+        await asyncio.gather(*(asyncio.sleep(0) for _ in range(size)))
+
+
+async def bare_wake(size: int, measure: Measure) -> None:
+    """Wake the tasks that wait for one event, each awaited by another; compare with long-poll."""
+    news = asyncio.Event()
+    calls = [asyncio.create_task(asyncio.wait_for(asyncio.create_task(news.wait()), None)) for _ in range(size)]
+    async with measure(size):
+        news.set()
+        await asyncio.gather(*calls)
+
+
+async def bare_cancel(size: int, measure: Measure) -> None:
+    """Cancel waiting tasks in random order; compare with cancel."""
+    calls = [asyncio.create_task(asyncio.wait_for(asyncio.Future[None](), None)) for _ in range(size)]
+    random.Random(1).shuffle(calls)
+    async with measure(size):
+        for call in calls:
+            call.cancel()
+        await asyncio.wait(calls)
 
 
 async def reminders_due(size: int, measure: Measure) -> None:
@@ -391,11 +446,16 @@ CURVES = {
     "one-child": Curve(one_child, is_sliced=True),
     "leave": Curve(leave, is_sliced=True),
     "join": Curve(join, is_sliced=True),
+    "fence": Curve(fence, is_sliced=True),
     "streams": Curve(beside_streams, is_sliced=True),
     "close-streams": Curve(close_streams, is_sliced=True),
     "long-poll": Curve(long_poll),
     "cancel": Curve(cancel),
     "cancel-queued": Curve(cancel_queued),
+    "expire": Curve(expire, is_sliced=True, is_quick=False),
+    "bare-gather": Curve(bare_gather, is_quick=False),
+    "bare-wake": Curve(bare_wake, is_quick=False),
+    "bare-cancel": Curve(bare_cancel, is_quick=False),
     "reminders-due": Curve(reminders_due, is_sliced=True),
     "reminders": Curve(reminders_of_one),
     "large-state": Curve(large_state),

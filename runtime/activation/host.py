@@ -109,7 +109,8 @@ class Host:
         """The open streams by reader and call number."""
         self.log = get_logger("ringcast").bind(node=node_id)
         self.activations = 0
-        self._epochs = 0
+        self.epochs = 0
+        """The number of fencing tokens issued."""
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
@@ -185,7 +186,7 @@ class Host:
             ActorStopped: If the key names a spawned actor, which has ended.
             Unreachable: If this process cannot instantiate the class.
         """
-        if is_spawned(key):
+        if type(key) is not str and type(key) is not int and is_spawned(key):
             raise ActorStopped(
                 f"{display(kind.name, key)} has ended; spawn it again",
                 certainty=NOT_SENT,
@@ -211,11 +212,6 @@ class Host:
         cell.page = kind.pages.add(cell)
         self.activations += 1
         return cell
-
-    def next_epoch(self, number: int) -> int:
-        """Return the next fencing token: view `number` (0 for the current view) above a 32-bit local counter."""
-        self._epochs += 1
-        return ((number or self.view_number) << 32) | self._epochs
 
     def deliver(self, kind: Kind, key: Any, envelope: Envelope, once: str | None) -> None:
         """Deliver a local call to an actor that this node owns."""

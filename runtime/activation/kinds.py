@@ -151,8 +151,8 @@ class Kinds:
         self.pool_ref: Callable[[Any, str | None], ActorRef] | None = None
         """Creates the ref of a pool from its key and node; set by the node."""
         self._hosts: dict[str, tuple[str, ...]] = {}
-        self._keyed: dict[type[Any], Kind] = {}
-        """Cache of the classes that `ref` has validated."""
+        self._keyed: dict[type[Any], tuple[type[ActorRef], str]] = {}
+        """The ref class and the name of each class that `ref` has validated."""
 
     # ---- classes and refs ------------------------------------------------------------------------
 
@@ -234,10 +234,10 @@ class Kinds:
 
     def ref(self, cls: type[Any], key: Any) -> Any:
         """Return the ref of a keyed actor; see `Node.ref`."""
-        kind = self._keyed.get(cls) if isinstance(cls, type) else None
-        if kind is None or kind.actor.cls is not cls:
-            cls = unsubscripted(cls)
-            kind = self._keyed[cls] = self._checked(cls)
+        try:
+            make_ref, name = self._keyed[cls]
+        except (KeyError, TypeError):
+            make_ref, name = self._checked(cls := unsubscripted(cls))
         if type(key) is not str and type(key) is not int:
             key = key_for(cls, key)
             if is_spawned(key):
@@ -245,10 +245,10 @@ class Kinds:
                     f"{key!r} cannot be an actor's key: it names a spawned actor; use the ref that spawn returned"
                 )
         check_key(key)
-        return ref_class(kind.actor)(self._caller, kind.name, key, None)
+        return make_ref(self._caller, name, key, None)
 
-    def _checked(self, cls: type[Any]) -> Kind:
-        """Return the record of a class, after checking that it can be activated by key.
+    def _checked(self, cls: type[Any]) -> tuple[type[ActorRef], str]:
+        """Return the ref class and the name of a class, after checking that it can be activated by key.
 
         Raises:
             TypeError: If it is not a concrete actor class, or its constructor requires arguments.
@@ -260,7 +260,8 @@ class Kinds:
                 f"{cls.__qualname__} needs {', '.join(actor.required)} to be made, so it cannot be activated by its "
                 f"name; give the constructor defaults, or start it with spawn(props({cls.__qualname__}, …))"
             )
-        return self.of(actor)
+        self._keyed[cls] = ref_class(actor), self.of(actor).name
+        return self._keyed[cls]
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
         """Create a ref from a class name; an `UnknownRef` if the class is not imported."""

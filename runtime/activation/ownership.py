@@ -97,8 +97,11 @@ class Ownership:
         """Count a keyed actor's activation if its partition is open here; return whether it was."""
         kind = cell.kind
         share = kind.share
-        if kind.is_bulk_counted and share is not None and self._enter_all(cell, share):
-            return True
+        if kind.is_bulk_counted and share is not None:
+            number = share.number
+            if share.open == _ALL and share.number == number:
+                cell.partition, cell.epoch = UNCOUNTED, number << 32
+                return True
         owners = self._kinds.owners(kind)
         if kind.group is None and owners:
             cell.partition = UNCOUNTED
@@ -108,8 +111,7 @@ class Ownership:
         if not kind.is_bulk_counted and kind.is_alone and owners[0] == self._node_id and share.open == _ALL:
             kind.is_bulk_counted = True
             _count(share, 1)
-            if self._enter_all(cell, share):  # check again, after counting
-                return True
+            return self.enter(cell)  # check again, after counting
         partition = partition_of(key_hash(kind.name, cell.key))
         while True:
             number = share.number
@@ -123,14 +125,6 @@ class Ownership:
                 self.emptied()
         # The epoch uses the admitting view: the actor may start under a later one, while the next owner waits for it.
         cell.partition, cell.epoch = _NUMBERS[partition], number << 32
-        return True
-
-    def _enter_all(self, cell: Cell, share: Share) -> bool:
-        """Admit an activation under the bulk count if all partitions are open; return whether they are."""
-        number = share.number
-        if share.open != _ALL or share.number != number:
-            return False
-        cell.partition, cell.epoch = UNCOUNTED, number << 32
         return True
 
     def leave(self, cell: Cell) -> None:

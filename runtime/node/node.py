@@ -438,7 +438,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        return cast(ActorT, self._kinds.ref(cls, key))
+        ref: ActorT = self._kinds.ref(cls, key)
+        return ref
 
     async def spawn(
         self,
