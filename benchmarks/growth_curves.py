@@ -136,7 +136,7 @@ class Desk(Plain):
     @handler(read_only=True)
     async def feed(self) -> AsyncGenerator[int]:
         yield 0
-        await self._news.wait()
+        await asyncio.Future[None]()  # a shared `asyncio.Event` would search its waiters for each that is cancelled
 
 
 class WideDesk(Desk, mailbox=100_000):

@@ -118,7 +118,7 @@ def cancel_call(cell: Cell, sink: Sink, number: int, expired: bool) -> bool:
             where = _where(cell, "waiting for room in the mailbox")
             sink.fail(number, mailbox_full(cell.name, parked[0][0].name, cell.host.node_id, where))
         return True
-    if cell.queue and (envelope := cell.host.queues.take(cell.queue, (sink, number))) is not None:
+    if cell.queue and (envelope := cell.host.queues.withdraw(cell, (sink, number))) is not None:
         uncharge(envelope)
         cell.room()
         if expired:

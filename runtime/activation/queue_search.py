@@ -10,11 +10,18 @@ import asyncio
 from bisect import bisect_left, insort
 from collections import OrderedDict, deque
 from itertools import islice, takewhile
+from typing import TYPE_CHECKING
 
 from .envelope import Envelope, key_of
+from .keyed_queue import KeyedQueue, Queue
+
+if TYPE_CHECKING:
+    from .mailbox import Mailbox
 
 HEAD = 8
 """The number of messages at the head that are compared directly. Calls mostly expire in order."""
+LONG = 5000
+"""The length above which removing from the middle of a deque takes longer than the rest of a cancellation."""
 KEEP = 1.0
 """Seconds for which an index is kept. It holds on to the messages that have left the queue since the last search."""
 
@@ -75,6 +82,27 @@ class QueueSearch:
         """Start with no indexes."""
         self._indexes: dict[int, QueueIndex] = {}
 
+    def holds(self, queue: Queue, key: object) -> bool:
+        """Return whether the message with this `key_of` is queued."""
+        return queue.has(key) if isinstance(queue, KeyedQueue) else self.find(queue, key) is not None
+
+    def withdraw(self, mailbox: Mailbox, key: object) -> Envelope | None:
+        """Remove and return the message with this `key_of`, if queued.
+
+        A very long deque is replaced by a `KeyedQueue` until the mailbox is empty. A suspended drain finds its deque
+        empty, and starts again. A drain that is on the stack may be counting its deque, which therefore stays.
+        """
+        queue = mailbox.queue
+        if isinstance(queue, deque) and len(queue) > LONG and key not in map(key_of, islice(queue, HEAD)):
+            is_draining = mailbox.task is not None and mailbox.task is asyncio.current_task()
+            if not is_draining:
+                mailbox.queue = KeyedQueue(queue)
+                queue.clear()
+                queue = mailbox.queue
+        if queue is None:
+            return None
+        return queue.take(key) if isinstance(queue, KeyedQueue) else self.take(queue, key)
+
     def find(self, queue: deque[Envelope], key: object) -> tuple[int, Envelope] | None:
         """Return the position and the message with this `key_of`, if queued."""
         for position, envelope in enumerate(islice(queue, HEAD)):
@@ -99,13 +127,13 @@ class QueueSearch:
             index.taken(envelope)
         return envelope
 
-    def promote(self, queue: deque[Envelope], method: str) -> bool:
+    def promote(self, queue: Queue, method: str) -> bool:
         """Move the calls of one method to the head of the queue, in order; return whether there are any."""
         first = [envelope for envelope in queue if envelope[0].name == method]
         if first:
             rest = [envelope for envelope in queue if envelope[0].name != method]
             queue.clear()
             queue.extend(first + rest)
-            if id(queue) in self._indexes:
+            if isinstance(queue, deque) and id(queue) in self._indexes:
                 self._indexes[id(queue)] = QueueIndex(queue)
         return bool(first)

@@ -10,7 +10,9 @@ from collections import Counter
 import pytest
 
 from ringcast import Actor, CallError, Node, Seeds, handler, submit, using
+from ringcast.runtime.activation import queue_search
 from ringcast.runtime.activation.host import Host
+from ringcast.runtime.activation.keyed_queue import KeyedQueue
 from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
 from tests.unit.runtime.places import Place, eventually, gates
 
@@ -20,6 +22,9 @@ MANY = 300
 class Item(Actor):
     async def ping(self) -> int:
         return self.context.epoch
+
+    async def note(self, number: int) -> None:
+        gates.seen.append(number)
 
     async def block(self) -> None:
         await gates.passing("gate")
@@ -155,3 +160,22 @@ async def test_calls_to_local_actors_leave_no_routes(here: Place) -> None:
     for key in range(10):
         await here.node.ref(Item, key).ping()
     assert len(here.node._router.routes) == before
+
+
+async def test_a_long_mailbox_keeps_its_order_after_cancellation(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_search, "LONG", 10)
+    ref = place.node.ref(Item, 0)
+    blocked = submit(ref.block)
+    await gates.entered("gate")
+    (cell,) = place.owner._host.cells()
+    calls = [submit(ref.note, number) for number in range(40)]
+    await eventually(lambda: len(cell.queue or ()) == 40)
+    for call in calls[::-2]:
+        call.cancel()
+    await eventually(lambda: len(cell.queue or ()) == 20)
+    assert isinstance(cell.queue, KeyedQueue)
+    last = submit(ref.note, 40)
+    gates.let_go("gate")
+    await asyncio.gather(blocked, *calls[::2], last)
+    assert gates.seen == list(range(0, 41, 2))
+    await eventually(lambda: cell.queue is None)
