@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
-from collections import deque
 from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from .host import Host
     from .idempotency import Remembered
     from .interfaces import Children, SpawnState, Transaction
+    from .keyed_queue import Queue
     from .kinds import Kind
 
 INLINE_WINDOW = 0.004
@@ -182,7 +182,6 @@ class Cell(Mailbox):
             if actor is None:
                 runner.run(self._make, now)
                 actor = self.actor
-                host.started(self)
             self.number = self.turn = number = self.number + 1
             self.current = envelope
             self.since = self.last_used = now
@@ -362,7 +361,10 @@ class Cell(Mailbox):
         await actor.on_stop(reason)
 
     def _next_epoch(self) -> int:
-        return self.host.next_epoch(self.epoch >> 32)
+        """Return the next fencing token: the admitting or else the current view's number, above a 32-bit counter."""
+        host = self.host
+        host.epochs += 1
+        return (self.epoch >> 32 or host.view_number) << 32 | host.epochs
 
     def create_context(self) -> ActivationContext:
         """Create the object that implements the actor's `Context`."""
@@ -485,7 +487,7 @@ class Cell(Mailbox):
             if self.charged is not None:
                 self.uncharge_current()
 
-    async def _run_batch(self, last: Envelope, mailbox: deque[Envelope], slice_end: float) -> bool:
+    async def _run_batch(self, last: Envelope, mailbox: Queue, slice_end: float) -> bool:
         """Run the following calls of the same compute-only handler as one batch.
 
         Such turns are short and never suspend, and only the operators of their values could observe them. So they are
@@ -665,7 +667,7 @@ class Cell(Mailbox):
         return (
             self.current is envelope
             or (self.side is not None and self.side.holds(envelope))
-            or (self.queue is not None and self.host.queues.find(self.queue, key_of(envelope)) is not None)
+            or (self.queue is not None and self.host.queues.holds(self.queue, key_of(envelope)))
         )
 
     # ---- stopping ----------------------------------------------------------------------------

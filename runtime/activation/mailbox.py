@@ -22,6 +22,7 @@ from .envelope import Envelope, key_of
 
 if TYPE_CHECKING:
     from .host import Host
+    from .keyed_queue import Queue
     from .kinds import Kind
 
 
@@ -43,7 +44,7 @@ class Mailbox:
         self.host = host
         self.kind = kind
         self.key = key
-        self.queue: deque[Envelope] | None = None
+        self.queue: Queue | None = None
         self.task: asyncio.Task[None] | None = None
         """The task that is draining the mailbox, if any."""
         self.parked: OrderedDict[object, tuple[Envelope, asyncio.Future[None] | None]] | None = None

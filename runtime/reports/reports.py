@@ -193,7 +193,7 @@ class Reports:
 
     def mark(self) -> None:
         """Note how many actors have started by now. An activation's epoch then tells its start to a second."""
-        marks, started = self._marks, self.host._epochs
+        marks, started = self._marks, self.host.epochs
         if started != marks[-1][0]:
             now = time.time()
             marks.append((started, marks.pop()[1] if 0 <= now - marks[-1][1] < 0.75 else now))

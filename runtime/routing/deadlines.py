@@ -17,7 +17,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Ma
 from ...actors.messages import Message
 from ..flow.refusals import mailbox_full
 from ..flow.remote_load import EARLY
-from ..flow.slices import CHECK, UPDATE, Job, consume, run_slice
+from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
 from ..links.calls import Call, Parcel
 
 NO_NODE = "nowhere"
@@ -36,6 +36,8 @@ REPORT = 0.1
 """Seconds the owner has to report where an expired call is."""
 SCANS_PER_SECOND = 400_000
 """Maximum calls scanned per second. With very many pending calls, sweeps run less often."""
+SCAN_BATCH = 2000
+"""The number of calls whose deadlines are compared in a short slice."""
 SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
@@ -102,23 +104,32 @@ class Deadlines:
             self._sweeper.cancel()
 
     def _sweep(self) -> None:
+        self._continue(self._find_and_expire())
+
+    def _find_and_expire(self) -> Job:
         now = monotonic()
-        self.are_watched = False
         if self._asked:
             self._asked = self._calls.keys() & self._asked
         soon = now + (1.0 - EARLY) * self._ask_timeout
-        near = [call for call in self._calls.values() if call.deadline <= soon]
-        late = [call for call in near if call.deadline <= now]
-        if near:
-            unwatched = (call for call in near if call.route.ask_load is None)
-            slow = [call for call in islice(unwatched, SLOW_CHECKS_MAX) if self._is_slow(call, now)]
-            self._on_slow_calls(slow, late, now)
+        calls, late, checks = list(self._calls.values()), list[Call](), SLOW_CHECKS_MAX
+        slow, late_remote = list[Call](), list[Call]()
+        while calls:
+            near = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
+            del calls[:SCAN_BATCH]
+            late += (expired := [call for call in near if call.deadline <= now])
+            late_remote += [call for call in expired if call.route.link is not None]
+            unwatched = list(islice((call for call in near if call.route.ask_load is None), checks))
+            checks -= len(unwatched)
+            slow += [call for call in unwatched if self._is_slow(call, now)]
+            yield SHORT + len(near) // 4 if calls else 0
+        if slow or late_remote:
+            self._on_slow_calls(slow, late_remote, now)
         if self._tellers:
             self._sweep_tellers(now)
-        self._continue(self._expire_all(late))
+        yield from self._expire_all(late)
 
     def _continue(self, expiring: Job) -> None:
-        """Expire one slice of the late calls. The next sweep is scheduled after the last slice."""
+        """Run one slice of a sweep. The next sweep is scheduled after the last slice."""
         self.are_watched = False
         if not run_slice(expiring):
             self.are_watched = True
