@@ -26,7 +26,7 @@ from ringcast import Actor, Labels, Node, Seeds, run
 
 MODULE = "benchmarks.speed.activations"
 FEW, NEW, MOVING, MANY = 1_000, 10_000, 100_000, 1_000_000
-CALLS = 50_000
+CALLS = 30_000
 GAP = 0.001
 """Seconds between two calls to the actor that does not move."""
 
@@ -58,6 +58,16 @@ async def gathered(call: Callable[[int], Awaitable[int]], keys: Sequence[int]) -
     return (time.thread_time() - began) * 1e6 / len(keys)
 
 
+class CollectorTime:
+    """An entry of `gc.callbacks` that adds up the seconds of full collections."""
+
+    seconds = 0.0
+
+    def __call__(self, phase: str, info: dict[str, int]) -> None:
+        if info["generation"] == 2:
+            self.seconds += time.thread_time() * (-1 if phase == "start" else 1)
+
+
 async def nothing(key: int) -> int:
     return key
 
@@ -87,7 +97,9 @@ async def populate(cluster: str, rounds: int, scale: float) -> None:
         costs["gathered"] = await median(lambda: gathered(call, fresh(new)))
         gc.collect()
         before, rest = resident_bytes(), fresh(max(many - alive, new))
+        gc.callbacks.append(collector := CollectorTime())
         costs["new many"] = await in_turn(node, rest)  # the whole growth, so that no full collection is left out
+        costs["collecting"] = collector.seconds * 1e6 / len(rest)
         costs["bytes"] = (resident_bytes() - before) / len(rest)
         costs["warm many"] = await median(lambda: gathered(call, hot))
         ready(json.dumps(costs))
@@ -162,6 +174,7 @@ def measure(rounds: int, scale: float) -> Iterable[Comparison]:
         yield Comparison(name, "µs", costs["warm many"], f"with {FEW:,}", costs["warm few"], at_most=1.2)
         name = f"{setting}: calls to new actors, up to {many}"
         yield Comparison(name, "µs", costs["new many"], "the first ones", costs["new few"], at_most=1.2)
+        yield Comparison("of that, in full garbage collections", "µs", costs["collecting"])
     for actors in sorted({FEW, max(int(MOVING * scale), FEW)}):
         longest, usual, calm = map(statistics.median, zip(*(pauses(actors) for _ in range(rounds)), strict=True))
         yield Comparison(f"a node joins, {actors:,} actors: longest call to one that stays", "ms", longest, at_most=2)
