@@ -8,7 +8,7 @@ import random
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 
 import pytest
 from hypothesis import HealthCheck, example, given, settings
@@ -71,7 +71,12 @@ def shares_of(view: View, node_id: str) -> dict[str, int]:
     names = [member.id for member in view.members if not member.leaving]
     if node_id not in names:
         return {CLASS: 0}
-    return {CLASS: sum(1 << partition for partition in range(names.index(node_id), PARTITIONS, len(names)))}
+    return {CLASS: every_nth_partition(names.index(node_id), len(names))}
+
+
+@lru_cache
+def every_nth_partition(first: int, step: int) -> int:
+    return sum(1 << partition for partition in range(first, PARTITIONS, step))
 
 
 @dataclass
@@ -120,7 +125,7 @@ class Host:
 
     @property
     def share(self) -> Share:
-        return self.participant.shares.get(CLASS, Share())
+        return self.participant.shares.get(CLASS) or Share()
 
 
 class Network:
@@ -149,6 +154,7 @@ class Network:
         self.unopened: Counter[Unopened] = Counter()
         self.opened = 0
         self._codec = Codec("test")
+        self._decode = lru_cache(256)(self._codec.decode)  # the recipient reuses the result of the sender's check
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._members_of: dict[tuple[str, int], tuple[Member, ...]] = {}
@@ -336,7 +342,7 @@ class Network:
 
     def _packed(self, envelope: Envelope) -> bytes:
         data = self._codec.encode(envelope)
-        assert self._codec.decode(data) == envelope
+        assert self._decode(data) == envelope
         return data
 
     def _check_view(self, host: Host, view: View) -> None:
@@ -415,7 +421,7 @@ class Network:
                 self.unopened[opened] += 1
                 return
             data = opened
-        envelope = self._codec.decode(data)
+        envelope = self._decode(data)
         assert isinstance(envelope, Envelope)
         objection = target.participant.objection(envelope, host.disk.key, self.now) if by_tcp else None
         if objection is not None:
