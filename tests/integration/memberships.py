@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from pathlib import Path
 from typing import TypeVar
 
+from benchmarks.servers import _free_port
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.membership import Membership
@@ -173,11 +174,7 @@ async def started(*recorders: Recorder) -> AsyncGenerator[None]:
 
 
 def free_addresses(count: int) -> list[str]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for sock in sockets:
-            sock.bind(("127.0.0.1", 0))
-        return [f"127.0.0.1:{sock.getsockname()[1]}" for sock in sockets]
+    return [f"127.0.0.1:{_free_port()}" for _ in range(count)]
 
 
 @contextlib.asynccontextmanager
@@ -230,7 +227,9 @@ async def child(*options: str) -> AsyncIterator[Child]:
         async with asyncio.timeout(LIMIT):
             said = ""
             while not said.startswith(("READY", "REFUSED")):
-                said = (await process.stdout.readline()).decode().strip()
+                line = await process.stdout.readline()
+                assert line, "the process ended before it was ready"
+                said = line.decode().strip()
         yield Child(process, said)
     finally:
         if process.returncode is None:

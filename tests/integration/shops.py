@@ -108,7 +108,7 @@ class Shop:
 
     def beside(self, address: str) -> Node:
         """Return a node that joins by that address, and hosts nothing itself."""
-        return Node(cluster=self.cluster, discovery=[Seeds([address])], hosts=[])
+        return Node(cluster=self.cluster, discovery=[Seeds([address])], bootstrap="join", hosts=[])
 
     def load(self) -> ModuleType:
         return importlib.import_module(self.module)

@@ -70,7 +70,7 @@ async def test_a_running_cluster_can_be_looked_at(shop: Shop) -> None:
                 shop.tell("actors", "--class", "Counter", *at),
                 shop.tell("locate", "--int", f"{shop.module}:Counter", "7", *at),
                 shop.tell("locate", "Counter", "7", *at),
-                shop.say("locate", "Till", "7", *at),
+                shop.say("locate", "NoSuchClass", "7", *at),
             )
             sitting.cancel()
             await asyncio.wait({sitting})
@@ -117,7 +117,7 @@ async def test_a_running_cluster_can_be_looked_at(shop: Shop) -> None:
     assert nobody == where | {"actor": f"{name}['7']", "active": False}
     assert seven == where | {"actor": f"{name}[7]", "active": True}
     assert unknown[0] == 1
-    assert f"no member hosts a class 'Till'; hosted are: {name}" in unknown[2]
+    assert f"no member hosts a class 'NoSuchClass'; hosted are: {name}" in unknown[2]
 
 
 async def test_sigterm_leaves_gracefully(shop: Shop) -> None:
