@@ -116,7 +116,7 @@ async def _counted(operation: Operation) -> dict[str, int]:
 async def _two(is_encrypted: bool) -> AsyncIterator[Node]:
     async with Node(cluster="counts", discovery=[], tls=is_encrypted) as server:
         seeds = Seeds([server.address])
-        async with Node(cluster="counts", discovery=[seeds], hosts=[], tls=is_encrypted) as caller:
+        async with Node(cluster="counts", discovery=[seeds], bootstrap="join", hosts=[], tls=is_encrypted) as caller:
             yield caller
 
 

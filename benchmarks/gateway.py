@@ -61,7 +61,7 @@ async def measure() -> bool:
     cluster = uuid.uuid4().hex
     async with (
         Node(cluster=cluster, discovery=[]) as owner,
-        Node(cluster=cluster, discovery=[Seeds([owner.address])], hosts=[]) as other,
+        Node(cluster=cluster, discovery=[Seeds([owner.address])], bootstrap="join", hosts=[]) as other,
     ):
         results = {"local": await measure_on(owner), "remote": await measure_on(other)}
     for where, (base, ratio) in results.items():

@@ -424,7 +424,7 @@ async def _measured(child: Child, target: str, folder: Path, plan: Plan) -> Clie
     caller = (
         Client(address, credential=folder / "honest")
         if plan.is_client
-        else Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], secret=folder / "secret")
+        else Node(cluster=CLUSTER, discovery=[Seeds([address])], bootstrap="join", hosts=[], secret=folder / "secret")
     )
     async with caller:
         inside, p99s, sent, closed = caller.ref(Inside, "one"), list[tuple[float, float]](), 0, 0

@@ -266,7 +266,9 @@ async def measured(address: str, host: str, seconds: float, rounds: int, attacke
     """Ask in alternating periods without and with the command `attacker` running."""
     asks: dict[bool, list[float]] = {False: [], True: []}
     lags: dict[bool, list[float]] = {False: [], True: []}
-    async with Node(cluster="storms", listen=f"{host}:0", discovery=[Seeds([address])], hosts=[]) as node:
+    async with Node(
+        cluster="storms", listen=f"{host}:0", discovery=[Seeds([address])], bootstrap="join", hosts=[]
+    ) as node:
         asked = node.ref(Asked, "one")
         await asking(asked, 1.0, [])
         before = await asked.noticed()

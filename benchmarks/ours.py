@@ -164,7 +164,7 @@ async def streamed(ref: Source, count: int) -> Measurement:
 
 async def crowd(cls: type[Simple], count: int, connections: int, address: str) -> Measurement:
     """K1: many clients of one node, each with one ask at a time."""
-    clients = [Client([address], cluster=CLUSTER) for _ in range(connections)]
+    clients = [Client([address], cluster=CLUSTER, connect_timeout=60) for _ in range(connections)]
     async with AsyncExitStack() as stack:
         for first in range(0, connections, CONNECTING):
             some = clients[first : first + CONNECTING]
@@ -213,9 +213,9 @@ async def caller(
     work: str, handlers: list[str], count: int, server_address: str | None, *, is_encrypted: bool = True
 ) -> None:
     """Measure from a node that hosts all actors or, given a server, none."""
-    discovery = [Seeds([server_address])] if server_address else []
+    discovery, bootstrap = ([Seeds([server_address])], "join") if server_address else ([], "auto")
     hosts: list[str] | None = [] if server_address else None
-    async with Node(cluster=CLUSTER, discovery=discovery, hosts=hosts, tls=is_encrypted) as node:
+    async with Node(cluster=CLUSTER, discovery=discovery, bootstrap=bootstrap, hosts=hosts, tls=is_encrypted) as node:
         for handler in handlers:
             if work == "M1":
                 (await measured(node, "I1", HANDLERS[handler], count)).print()

@@ -256,7 +256,7 @@ async def settled(node: Node) -> int:
 async def measured(scenario: Scenario, seconds: float, address: str, pid: int) -> tuple[float, list[Outcome]]:
     """Return a scenario's capacity, and the outcome at each load factor."""
     config = NodeConfig(ask_timeout=LIMIT_S)
-    node = Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[], tls=False, config=config)
+    node = Node(cluster=CLUSTER, discovery=[Seeds([address])], bootstrap="join", hosts=[], tls=False, config=config)
     async with node:
         await capacity(node, scenario, 0.5)
         most = await capacity(node, scenario, min(seconds, 3.0))

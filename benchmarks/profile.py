@@ -95,8 +95,8 @@ async def _divided(
 async def profiled(work: str, handler: str, scale: float, address: str | None) -> list[Split]:
     """Run a workload without and with sampling, and return a `Split` for each process."""
     discovery, hosts = ([Seeds([address])], list[str]()) if address else ([], None)
-    count = count_of(work, scale)
-    async with Node(cluster=CLUSTER, discovery=discovery, hosts=hosts, tls=False) as node:
+    count, bootstrap = count_of(work, scale), "join" if address else "auto"
+    async with Node(cluster=CLUSTER, discovery=discovery, bootstrap=bootstrap, hosts=hosts, tls=False) as node:
         probes = {"caller" if address else "node": Probe()}
         if address:
             probes["server"] = node.ref(Probe, 0)

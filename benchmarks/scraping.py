@@ -136,7 +136,7 @@ async def judge(*parts: AsyncIterator[Figure]) -> bool:
 async def measure(outside: Executor, rounds: int, blocked: int, page: int, only: list[str]) -> bool:
     async with (
         Node(cluster="scraping", discovery=[], http="127.0.0.1:0") as node,
-        Node(cluster="scraping", discovery=[Seeds([node.address])], hosts=[]) as caller,
+        Node(cluster="scraping", discovery=[Seeds([node.address])], bootstrap="join", hosts=[]) as caller,
     ):
         bench = Bench(node, caller, outside)
         parts = bench.accuracy(), bench.cost(rounds), bench.blocked(blocked), bench.open_page(page), bench.churn()

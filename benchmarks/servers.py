@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import itertools
 import os
 import pwd
 import shutil
@@ -24,6 +25,11 @@ __all__ = ["NoServer", "Server", "postgresql_server", "redis_server"]
 
 START = 30.0
 """Seconds for a server to answer."""
+
+_PORTS = range(12_000, 32_000)
+"""Below the ephemeral ports, which the kernel gives to outgoing connections and to sockets bound to port 0."""
+_ports = itertools.islice(itertools.cycle(_PORTS), os.getpid() * 397 % len(_PORTS), None)
+"""The ports to try next. Processes that were started together begin far apart."""
 
 
 class NoServer(Exception):
@@ -185,7 +191,10 @@ def _folder(user: str | None) -> Iterator[Path]:
 
 
 def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    """Return a loopback port that is free for TCP and UDP, and that the kernel gives to no other socket meanwhile."""
+    for port in itertools.islice(_ports, len(_PORTS)):
+        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind(("127.0.0.1", port))
+            udp.bind(("127.0.0.1", port))
+            return port
+    raise OSError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free on 127.0.0.1")

@@ -24,7 +24,7 @@ async def refs(stack: AsyncExitStack, config: NodeConfig) -> list[Counter]:
     """Start a cluster, and return a local and a remote ref."""
     cluster = uuid.uuid4().hex
     owner = await stack.enter_async_context(Node(cluster=cluster, discovery=[], config=config))
-    caller = Node(cluster=cluster, discovery=[Seeds([owner.address])], hosts=[], config=config)
+    caller = Node(cluster=cluster, discovery=[Seeds([owner.address])], bootstrap="join", hosts=[], config=config)
     await stack.enter_async_context(caller)
     return [node.ref(Counter, 1) for node in (owner, caller)]
 

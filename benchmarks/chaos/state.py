@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.servers import NoServer, postgresql_server
+from benchmarks.servers import NoServer, _free_port, postgresql_server
 from ringcast import CallError, DurableActor, Node, Seeds, StoreError, run, using
 
 from .figures import Figure
@@ -181,8 +181,7 @@ async def _on(store: str, name: str, seconds: int) -> AsyncGenerator[Figure, Non
 
 @asynccontextmanager
 async def _processes(store: str) -> AsyncIterator[list[_Process]]:
-    base = 20_000 + os.getpid() % 20_000
-    ports = ",".join(str(base + number) for number in range(PROCESSES))
+    ports = ",".join(str(_free_port()) for _ in range(PROCESSES))
     processes = [_Process([store, f"chaos-{os.getpid()}", ports], number) for number in range(PROCESSES)]
     for process in processes:
         await process.start()

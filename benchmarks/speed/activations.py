@@ -39,7 +39,9 @@ class Resident(Actor, placement=Labels(role="owner")):
 
 
 def a_node(cluster: str, seed: str = "", **options: Any) -> Node:
-    return Node(cluster=cluster, discovery=[Seeds([seed])] if seed else [], **options)
+    return Node(
+        cluster=cluster, discovery=[Seeds([seed])] if seed else [], bootstrap="join" if seed else "auto", **options
+    )
 
 
 async def in_turn(node: Node, keys: Sequence[int]) -> float:

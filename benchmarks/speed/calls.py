@@ -64,7 +64,10 @@ async def compare(node: Node, work: Work, rounds: int, scale: float) -> list[Com
 
 async def compare_all(works: Iterable[Work], server: str | None, rounds: int, scale: float) -> list[Comparison]:
     async with Node(
-        cluster=CLUSTER, discovery=[Seeds([server])] if server else [], hosts=[] if server else None
+        cluster=CLUSTER,
+        discovery=[Seeds([server])] if server else [],
+        bootstrap="join" if server else "auto",
+        hosts=[] if server else None,
     ) as node:
         return [row for work in works for row in await compare(node, work, rounds, scale)]
 

@@ -87,7 +87,7 @@ async def compare(mirror: Mirror, codec: Codec, title: str, cls: Any, rounds: in
 
 async def compare_all(address: str, rounds: int, times: int) -> list[Comparison]:
     kinds = {"dataclasses": Line, "frozen dataclasses with slots": SlottedLine, "named tuples": TupleLine}
-    async with Node(cluster=CLUSTER, discovery=[Seeds([address])], hosts=[]) as node:
+    async with Node(cluster=CLUSTER, discovery=[Seeds([address])], bootstrap="join", hosts=[]) as node:
         mirror, codec = node.ref(Mirror, 0), node._host.codec
         return [row for title, cls in kinds.items() for row in await compare(mirror, codec, title, cls, rounds, times)]
 

@@ -85,7 +85,7 @@ async def serve(cluster: str) -> None:
 async def drive(cluster: str, seed: str, scale: float) -> None:
     """Report the seconds per child of each workload."""
     in_turn, declared, children = (max(int(count * scale), 10) for count in (IN_TURN, DECLARED, CHILDREN))
-    async with Node(cluster=cluster, discovery=[Seeds([seed])], labels={"side": "here"}) as node:
+    async with Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", labels={"side": "here"}) as node:
         watch = Stopwatch([await node.spawn(props(Gauge), on=Labels(side=side)) for side in SIDES])
         await tell((await node.spawn(props(Crew, 0))).hire, in_turn, 1)
         each = [await watch.lap(in_turn) / in_turn]

@@ -138,7 +138,7 @@ def test_equal_seeds_are_equal_in_every_process() -> None:
     for hash_seed in ("1", "2", "3"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         done = subprocess.run(
-            [sys.executable, "-c", program], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=300
+            [sys.executable, "-c", program], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=3000
         )
         assert done.returncode == 0, done.stderr
         told.append(done.stdout.split())

@@ -266,6 +266,7 @@ async def books(where: str, store: Store | str, **config: Any) -> AsyncIterator[
             return
         seeds = Seeds([owner.address])
         async with Node(cluster=cluster, discovery=[seeds], hosts=[], store=store, config=settings) as caller:
+            await caller.wait_for_members(2, 30)  # if the seed answers late, the caller starts alone
             yield Place(caller, owner)
 
 

@@ -51,6 +51,7 @@ async def a_place(where: str, **config: Any) -> AsyncIterator[Place]:
             return
         seeds = Seeds([owner.address])
         async with Node(cluster=cluster, discovery=[seeds], hosts=[], config=NodeConfig(**config)) as caller:
+            await caller.wait_for_members(2, 30)  # if the seed answers late, the caller starts alone
             yield Place(caller, owner)
 
 

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.partitions import ring as module
 from ringcast.discovery.partitions.ring import (
+    KEY_BYTES_MAX,
     VNODES,
     Key,
     Ring,
@@ -101,6 +102,11 @@ def test_other_keys_are_refused_with_what_is_allowed(key: object) -> None:
 def test_refusal_names_the_part_that_is_wrong() -> None:
     with pytest.raises(TypeError, match=r"2\.5 \(float\)"):
         check_key(("a", (1, 2.5)))
+
+
+def test_an_oversized_key_is_refused_with_the_limit() -> None:
+    with pytest.raises(TypeError, match=f"may have {KEY_BYTES_MAX}"):
+        check_key(bytes(KEY_BYTES_MAX + 1))
 
 
 def test_partitions_are_even_slices() -> None:

@@ -19,10 +19,10 @@ from ringcast import (
     submit,
     tell,
 )
-from ringcast.discovery.profile import LOCAL as NUMBERS
 from ringcast.runtime.links.link import Link
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 
 class Guest(Actor):
@@ -83,6 +83,7 @@ async def test_turns_wait_for_the_lease_and_resume_with_it(place: Place) -> None
     assert place.owner.ready
 
 
+@in_virtual_time()
 async def test_after_a_lease_of_waiting_queued_and_new_calls_are_refused(place: Place) -> None:
     guest = place.node.ref(Guest, "g")
     running = submit(guest.wait, "gate")
@@ -97,7 +98,8 @@ async def test_after_a_lease_of_waiting_queued_and_new_calls_are_refused(place: 
             assert isinstance(error, Unreachable)
             assert error.certainty is NOT_SENT
             assert "cut off from the majority" in str(error)
-        assert NUMBERS.lease <= loop.time() - began < NUMBERS.lease + 0.5
+        lease = place.owner._parts.profile.lease
+        assert lease <= loop.time() - began < lease + 0.5
         now = loop.time()
         late = await raised(submit(place.node.ref(Guest, "h").note, 1))
         assert isinstance(late, Unreachable)

@@ -19,7 +19,7 @@ from tests.unit.runtime.places import eventually, new_cluster, raised
 def member(cluster: str, *seeds: Node, store: Store | None = None, hosts: list[str] | None = None) -> Node:
     """Return a node with the given nodes as seeds."""
     found = [Seeds([seed.address]) for seed in seeds]
-    return Node(cluster=cluster, discovery=found, store=store, hosts=hosts)
+    return Node(cluster=cluster, discovery=found, bootstrap="join" if seeds else "auto", store=store, hosts=hosts)
 
 
 async def test_a_node_with_another_store_is_refused_and_told_what_to_use(tmp_path: Path) -> None:

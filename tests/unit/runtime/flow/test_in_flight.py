@@ -14,6 +14,7 @@ from ringcast.runtime.flow.trickle import FEW
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.transport.frames import WINDOW
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, new_cluster, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 LIMIT = 1 << 20
 BODY = b"x" * 20_000
@@ -160,7 +161,7 @@ async def flooded(place: Place, actors: int) -> tuple[list[asyncio.Future[Any]],
     await gates.entered("gate")
     while not link.is_held:
         begun += [asyncio.ensure_future(tell(slow.note, b"")) for slow in slows]
-        await asyncio.sleep(0)
+        await asyncio.sleep(0.001)  # a round trip
     before = sum(one.done() for one in begun)
     begun += [asyncio.ensure_future(tell(slow.note, b"")) for slow in slows for _ in range(2 * FEW)]
     await asyncio.wait(begun, timeout=0.2)
@@ -170,51 +171,51 @@ async def flooded(place: Place, actors: int) -> tuple[list[asyncio.Future[Any]],
     return begun, sent - before
 
 
-async def test_an_idle_actor_is_asked_and_told_while_others_of_its_node_have_too_much_waiting() -> None:
-    async with a_place(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5) as place:
-        begun, lent = await flooded(place, 8)
-        assert lent <= 8 * FEW
-        idle = place.node.ref(Slow, "idle")
-        for _ in range(5):
-            assert await asyncio.gather(*(idle.note(b"1") for _ in range(3 * FEW))) == [1] * 3 * FEW
-        for _ in range(WINDOW + 1):
-            await tell(idle.note, b"1")
-        assert await idle.note(BODY) == len(BODY)
-        assert link_of(place.node, place.owner).is_held
-        gates.let_go("gate")
-        await asyncio.gather(*begun)
-        await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
+@in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
+async def test_an_idle_actor_is_asked_and_told_while_others_of_its_node_have_too_much_waiting(place: Place) -> None:
+    begun, lent = await flooded(place, 8)
+    assert lent <= 8 * FEW
+    idle = place.node.ref(Slow, "idle")
+    for _ in range(5):
+        assert await asyncio.gather(*(idle.note(b"1") for _ in range(3 * FEW))) == [1] * 3 * FEW
+    for _ in range(WINDOW + 1):
+        await tell(idle.note, b"1")
+    assert await idle.note(BODY) == len(BODY)
+    assert link_of(place.node, place.owner).is_held
+    gates.let_go("gate")
+    await asyncio.gather(*begun)
+    await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
 
 
-async def test_lent_credit_is_repaid_however_a_message_ends() -> None:
-    async with a_place(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5) as place:
-        begun, _ = await flooded(place, 8)
-        busy = place.node.ref(Slow, "busy")
-        running = submit(busy.take, "other gate", b"")
-        await gates.entered("other gate")
-        waiting = [submit(busy.note, b"") for _ in range(FEW)]
-        more = submit(busy.note, b"1")
-        await asyncio.wait(waiting, timeout=0.1)
-        for one in waiting:
-            one.cancel()
-        assert isinstance(await raised(using(busy, timeout=0.2).note(b"")), CallTimeout | MailboxFull)
-        gates.let_go("other gate")
-        assert (await running, await more) == (0, 1)
-        assert await asyncio.gather(*(busy.note(b"1") for _ in range(2 * FEW))) == [1] * 2 * FEW
-        assert link_of(place.node, place.owner).is_held
-        gates.let_go("gate")
-        await asyncio.gather(*begun)
+@in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
+async def test_lent_credit_is_repaid_however_a_message_ends(place: Place) -> None:
+    begun, _ = await flooded(place, 8)
+    busy = place.node.ref(Slow, "busy")
+    running = submit(busy.take, "other gate", b"")
+    await gates.entered("other gate")
+    waiting = [submit(busy.note, b"") for _ in range(FEW)]
+    more = submit(busy.note, b"1")
+    await asyncio.wait(waiting, timeout=0.1)
+    for one in waiting:
+        one.cancel()
+    assert isinstance(await raised(using(busy, timeout=0.2).note(b"")), CallTimeout | MailboxFull)
+    gates.let_go("other gate")
+    assert (await running, await more) == (0, 1)
+    assert await asyncio.gather(*(busy.note(b"1") for _ in range(2 * FEW))) == [1] * 2 * FEW
+    assert link_of(place.node, place.owner).is_held
+    gates.let_go("gate")
+    await asyncio.gather(*begun)
 
 
-async def test_no_more_than_a_reserve_is_sent_during_a_hold_however_many_actors_are_behind() -> None:
-    async with a_place(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5) as place:
-        begun, lent = await flooded(place, 300)
-        assert lent <= LIMIT // 4 // LIGHT
-        late = submit(place.node.ref(Slow, "idle").note, b"1")
-        gates.let_go("gate")
-        await asyncio.gather(*begun)
-        assert await late == 1
-        await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
+@in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
+async def test_no_more_than_a_reserve_is_sent_during_a_hold_however_many_actors_are_behind(place: Place) -> None:
+    begun, lent = await flooded(place, 300)
+    assert lent <= LIMIT // 4 // LIGHT
+    late = submit(place.node.ref(Slow, "idle").note, b"1")
+    gates.let_go("gate")
+    await asyncio.gather(*begun)
+    assert await late == 1
+    await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
 
 
 async def test_nothing_new_is_sent_during_a_hold_while_the_line_is_full() -> None:

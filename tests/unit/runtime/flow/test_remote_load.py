@@ -22,6 +22,7 @@ from ringcast.runtime.links.calls import Call
 from ringcast.runtime.links.route import Route
 from ringcast.runtime.transport.frames import WINDOW
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 
 class Busy(Actor):
@@ -211,22 +212,22 @@ async def strained(place: Place, busy: Busy, waiting: int = 20) -> list[asyncio.
     return [first, *calls]
 
 
-async def test_a_call_that_would_not_be_answered_in_time_is_refused_at_once() -> None:
-    async with a_place(REMOTE) as place:
-        busy = place.node.ref(Busy, "b")
-        calls = await strained(place, busy)
-        begun = time.monotonic()
-        error = await raised(using(busy, timeout=1.0).note("refused"))
-        assert time.monotonic() - begun < 0.5
-        assert isinstance(error, MailboxFull)
-        assert error.certainty is NOT_SENT
-        assert (error.method, error.node) == ("note", place.owner.id)
-        assert error.place == f"refused at node {place.node.id}"
-        assert "21 calls of this node are ahead of it" in str(error)
-        assert place.node.stats()["calls_refused"] == 1
-        gates.let_go("gate")
-        assert await asyncio.gather(*calls) == ["gate", *range(20)]
-        assert gates.seen == list(range(20)), "in order, and what was refused has not run"
+@in_virtual_time(REMOTE)
+async def test_a_call_that_would_not_be_answered_in_time_is_refused_at_once(place: Place) -> None:
+    busy = place.node.ref(Busy, "b")
+    calls = await strained(place, busy)
+    begun = time.monotonic()
+    error = await raised(using(busy, timeout=1.0).note("refused"))
+    assert time.monotonic() - begun < 0.5
+    assert isinstance(error, MailboxFull)
+    assert error.certainty is NOT_SENT
+    assert (error.method, error.node) == ("note", place.owner.id)
+    assert error.place == f"refused at node {place.node.id}"
+    assert "21 calls of this node are ahead of it" in str(error)
+    assert place.node.stats()["calls_refused"] == 1
+    gates.let_go("gate")
+    assert await asyncio.gather(*calls) == ["gate", *range(20)]
+    assert gates.seen == list(range(20)), "in order, and what was refused has not run"
 
 
 async def test_a_lone_caller_gets_timeouts_with_a_location_and_no_refusals() -> None:

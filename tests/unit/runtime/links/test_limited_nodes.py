@@ -121,13 +121,13 @@ async def edge(tmp_path: Path) -> AsyncIterator[Edge]:
 async def an_edge(folder: Path, ttl: float = 600) -> AsyncIterator[Edge]:
     path, cluster = folder / "credential", new_cluster()
     allow = ["Shop.say", "Shop.caller"]
-    write_private(path, issue(SECRET, cluster, NODE, "edge", now=time.time(), ttl=ttl, allow=allow).render())
     common: dict[str, Any] = {"cluster": cluster, "secret": SECRET.render().encode()}
     common |= {"config": NodeConfig(drain_timeout=0.2)}
     async with Node(**common, discovery=[]) as node, Node(**common, discovery=[Seeds([node.address])]) as other:
         await node.wait_for_members(2, 5)
         await other.wait_for_members(2, 5)
         assert await node.ref(Shop, key_of(other)).say(1) == 1
+        write_private(path, issue(SECRET, cluster, NODE, "edge", now=time.time(), ttl=ttl, allow=allow).render())
         trust = Trust.found(path, cluster)
         reader, writer = await greeted(trust, node)
         try:
@@ -226,7 +226,7 @@ async def test_a_limited_node_gets_no_remembered_replies_of_others(edge: Edge) -
 
 
 async def test_a_connection_ends_when_the_credential_expires(tmp_path: Path) -> None:
-    async with an_edge(tmp_path, ttl=2.0) as edge:
+    async with an_edge(tmp_path, ttl=3.0) as edge:
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
         await rest_of(edge.reader)
         assert not edge.is_connected
