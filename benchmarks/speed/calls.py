@@ -2,6 +2,9 @@
 
 Only the baseline of sequential remote asks is encrypted; T2 and T3 are not. A *general* handler contains an ``await``,
 and a *simple* one does not. The baselines run in processes without a node.
+
+Concurrent remote asks gain from a second core, and their baseline does not. The kernel sometimes keeps both processes
+on one core, so that work is also measured with each process pinned to its own.
 """
 
 from __future__ import annotations
@@ -11,8 +14,9 @@ from collections.abc import Iterable
 from statistics import median
 from typing import NamedTuple
 
+from benchmarks.__main__ import cores
 from benchmarks.__main__ import run as run_module
-from benchmarks.child import Child
+from benchmarks.child import Child, pin
 from benchmarks.comparison import Comparison
 from benchmarks.counters import HANDLERS
 from benchmarks.ours import CLUSTER, measured
@@ -27,6 +31,8 @@ class Work(NamedTuple):
     title: str
     baseline: str
     goals: tuple[float, float]
+    cores: str = ""
+    """The caller's and the server's core, as in ``1,0``."""
 
 
 LOCAL = (
@@ -46,7 +52,7 @@ async def compare(node: Node, work: Work, rounds: int, scale: float) -> list[Com
     bare: list[Measurement] = []
     ours: dict[str, list[Measurement]] = {handler: [] for handler in HANDLERS}
     for _ in range(rounds):
-        bare += await asyncio.to_thread(run_module, module, work.baseline, str(scale), "")
+        bare += await asyncio.to_thread(run_module, module, work.baseline, str(scale), work.cores)
         for handler, cls in HANDLERS.items():
             ours[handler].append(await measured(node, work.name, cls, count_of(work.name, scale)))
 
@@ -76,3 +82,9 @@ def measure(rounds: int, scale: float) -> Iterable[Comparison]:
     yield from run(compare_all(LOCAL, None, rounds, scale))
     with Child("benchmarks.ours", None, "TLS") as child:
         yield from run(compare_all(REMOTE, child.address, rounds, scale))
+    if two := cores("p"):
+        caller, server = map(int, two.split(","))
+        pin(caller)
+        pinned = REMOTE[1]._replace(title=f"{REMOTE[1].title}, a core each", cores=two)
+        with Child("benchmarks.ours", server, "TLS") as child:
+            yield from run(compare_all([pinned], child.address, rounds, scale))
