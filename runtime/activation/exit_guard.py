@@ -24,6 +24,9 @@ from .handler_tasks import TurnTasks
 UNAWAITED = 1.0
 """Seconds after which the exception of a task is logged, unless something has retrieved it."""
 
+_ABSENT = ()
+"""A false default for `eager_start`. From Python 3.14, uvloop passes None for every task."""
+
 
 class ExitGuard:
     """A loop's task factory, from the first turn on it until its last node stops."""
@@ -59,14 +62,18 @@ class ExitGuard:
 def _guarding(inner: Any, turn_tasks: TurnTasks) -> Callable[..., Any]:
     """Return a task factory. Every task pays for the call, and a function is the cheapest callable."""
 
-    def create_task(loop: asyncio.AbstractEventLoop, coro: Any, /, context: Any = None, **options: Any) -> Any:
+    def create_task(
+        loop: asyncio.AbstractEventLoop, coro: Any, /, context: Any = None, eager_start: Any = _ABSENT, **options: Any
+    ) -> Any:
         turn = running_turn() if context is None else context.get(current_turn)
-        if turn is None and inner is None and not options:
+        if turn is None and inner is None and not options and not eager_start:
             return asyncio.Task(coro, loop=loop, context=context)
         if turn is not None and type(coro) is CoroutineType:
             coro = _GuardedCoroutine(coro, turn)
         if context is not None:
             options["context"] = context
+        if eager_start is not _ABSENT:
+            options["eager_start"] = eager_start
         task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
         if turn is not None:
             turn_tasks.add(turn[0].host, task)
@@ -104,6 +111,8 @@ class _GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
             self._durable.note_task_step()
         try:
             return self._coro.send(value)
+        except StopIteration:
+            raise
         except SystemExit as error:
             raise _grouped(error) from None
         except Exception as error:

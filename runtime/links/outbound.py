@@ -73,6 +73,7 @@ class Outbound:
         "pack",
         "pack_parts",
         "peer",
+        "reads_record_lists",
         "router",
     )
 
