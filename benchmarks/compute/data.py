@@ -71,15 +71,17 @@ async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> lis
     count, backlog = int(2500 * scale), int(100_000 * scale)
     async with Node(discovery=[], hosts=[__name__], store=store) as node:
         empty, full, notes = node.queue("empty", Note), node.queue("full", Note), node.dict("notes", Note)
+        growing = node.dict("growing", Note)
         books = [node.ref(Notebook, number) for number in range(64)]
         await _timed(backlog, 500, lambda _: full.put(Note()))()
-        save, put, take, put_full, set_, save_one, put_one, _, set_one = await _medians(
+        save, put, take, put_full, set_, set_new, save_one, put_one, _, set_one = await _medians(
             rounds,
             _timed(count, 64, lambda caller: books[caller].write(TEXT)),
             _timed(count, 64, lambda _: empty.put(Note())),
             _timed(count, 64, lambda _: _take(empty)),
             _timed(count, 64, lambda _: full.put(Note())),
             _timed(count, 64, lambda caller: notes.set(caller, Note(time.monotonic_ns()))),
+            _timed(count, 64, lambda _: growing.set(time.monotonic_ns(), Note())),
             _timed(count // 20, 1, lambda _: books[0].write(TEXT)),
             _timed(count // 20, 1, lambda _: empty.put(Note())),
             _timed(count // 20, max(count // 20, 1), lambda _: _take(empty)),
@@ -91,6 +93,7 @@ async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> lis
         Comparison(f"{kind}: put with {backlog:,} waiting", "µs", put_full, "empty queue", put, at_most=1.2),
         Comparison(f"{kind}: put, one at a time", "µs", put_one, "a save", save_one),
         Comparison(f"{kind}: dict set, 64 at a time", "µs", set_, "a save", save, at_most=1.2),
+        Comparison(f"{kind}: dict set of new keys, 64 at a time", "µs", set_new, "a save", save, at_most=1.2),
         Comparison(f"{kind}: dict set, one at a time", "µs", set_one, "a save", save_one, at_most=1.2),
     ]
 
