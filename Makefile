@@ -8,6 +8,8 @@ PYTHON ?= $(shell for python in $(CANDIDATES); do \
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 $(BIN)/python -m pip install --quiet
+# What `make test` installs. .ci/run passes an editable wheel that it has built already.
+PROJECT := --editable .
 PURE = $(shell $(BIN)/python .ci/pure.py)
 # More workers than two cores, because tests spend about half of their time waiting.
 JOBS ?= 4
@@ -103,7 +105,7 @@ $(VENV)/http: pyproject.toml | $(BIN)/pip
 	@touch $(VENV)/runtime $@
 
 $(VENV)/test: pyproject.toml | $(BIN)/pip
-	$(PIP) --editable '.[test]'
+	$(PIP) $(PROJECT)'[test]'
 	@touch $(VENV)/runtime $(VENV)/http $@
 
 $(VENV)/docs: pyproject.toml | $(BIN)/pip
