@@ -44,22 +44,18 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.enable()
-        _freeze_live_objects()
+        gc.collect()
+        gc.freeze()
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _unfreeze_once_per_file() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
-    """Defer the `gc.unfreeze` that ends each simulation, so that the next one need not scan the whole heap."""
-    with mock.patch.object(gc, "unfreeze") as unfreeze:
+@pytest.fixture(scope="session", autouse=True)
+def _stay_frozen() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
+    """Skip the `gc.unfreeze` that ends each simulation, so that the next one need not scan the whole heap.
+
+    A simulation collects garbage before it freezes, so only what outlives a test stays hidden.
+    """
+    with mock.patch.object(gc, "unfreeze"):
         yield
-    if unfreeze.called:
-        _freeze_live_objects()
-
-
-def _freeze_live_objects() -> None:
-    gc.unfreeze()
-    gc.collect()
-    gc.freeze()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
