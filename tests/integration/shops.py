@@ -91,7 +91,7 @@ class Shop:
     async def tell(self, *arguments: str) -> dict[str, Any]:
         """Run a command that must succeed, and return its JSON output."""
         code, out, err = await self.say(*arguments, "--json")
-        assert (code, err) == (0, "")
+        assert (code, err) == (0, ""), (arguments, code, out, err)
         document: dict[str, Any] = json.loads(out)
         return document
 

@@ -1,6 +1,7 @@
 """The benchmarks run in one and in two processes, and report anything that they cannot measure."""
 
 import json
+import math
 import os
 import platform
 import subprocess
@@ -10,12 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import speed
 from benchmarks.steps import STEPS
 
 pytestmark = pytest.mark.slow
 
 TIMEOUT = 240
 """Seconds after which a benchmark counts as hung, even on a busy machine."""
+
+SPEED_PARTS = sorted({file.stem for file in Path(speed.__file__).parent.glob("[a-z]*.py")} - {"peers"})
+"""All parts but the one that installs other libraries."""
 
 
 def bench(*args: str, peers: str = "") -> subprocess.CompletedProcess[str]:
@@ -130,6 +135,16 @@ def test_a_profile_divides_all_of_an_operation_among_its_steps() -> None:
         assert parts == pytest.approx(columns["**all**"][column], abs=0.1)
     assert columns["pack"][0] > 0
     assert columns["turn"][1] > 0
+
+
+@pytest.mark.parametrize("part", SPEED_PARTS)
+def test_a_part_of_the_speed_benchmark_prints_its_rows(part: str) -> None:
+    done = command("speed", part, "--rounds", "1", "--scale", "0.01")
+    assert done.returncode == 0, done.stderr
+    head, _, *rows = (line.split(" | ") for line in done.stdout.splitlines() if line.startswith("|"))
+    assert head[0] == f"| {part}"
+    assert rows
+    assert all(math.isfinite(float(row[1].split()[0].replace(",", ""))) for row in rows), done.stdout
 
 
 def test_start_up_is_measured_against_its_targets() -> None:
