@@ -17,6 +17,7 @@ from ringcast.discovery.messages.effects import (
     Check,
     Depart,
     Effect,
+    Excluded,
     InstallView,
     LeaseUntil,
     Notify,
@@ -362,3 +363,32 @@ def test_an_earlier_node_at_this_address_is_not_spoken_to() -> None:
     effects = bench.run(10 * LOCAL.probe_interval)
     assert any(send.recipient[0] == "z" for send in of(SendUdp, effects)), "SWIM probes it"
     assert all(send.address != ME.address for send in of(Send, effects))
+
+
+# A second process with the same id
+
+TWIN = replace(ME, address="twin:1", incarnation=9)
+
+
+@pytest.mark.parametrize("status", [Status.ALIVE, Status.DEAD])
+def test_a_reported_run_of_this_node_at_another_address_is_probed(status: Status) -> None:
+    bench = member(B)
+    bench.hear(B, Exchange(False), claim(TWIN, status))
+    assert Send(TWIN.address, Exchange(True)) in bench.run(0.01)
+    assert bench.core.me.identity == ME.identity
+
+
+def test_a_node_answers_its_duplicate_and_ends_if_that_serves_a_larger_cluster() -> None:
+    bench = Bench(is_alone=True)
+    bench.run(1.0)
+    assert bench.core.objection(Envelope(claim(TWIN), Exchange(True)), ME.key, bench.now) is None
+    answers = of(Send, bench.hear(TWIN, Exchange(True)))
+    assert [(send.address, type(send.message)) for send in answers] == [(TWIN.address, Meet), (TWIN.address, Exchange)]
+    assert of(Excluded, bench.hear(TWIN, Meet(X, 5, 3, True, True, (B.address,))))
+    assert bench.core.next_deadline(bench.now) == float("inf")
+
+
+def test_datagrams_of_a_refused_duplicate_of_a_member_are_ignored() -> None:
+    bench, twin = member(B), replace(B, address="twin:1", incarnation=B.incarnation - 1)
+    assert bench.core.objection(Envelope(claim(twin), Exchange(True)), B.key, bench.now)
+    assert bench.hear(twin, Ping(1, "m"), by_tcp=False) == []

@@ -6,10 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringcast.discovery.member import KEY_BYTES, Member
-from ringcast.discovery.messages.agreement import Hello
+from ringcast.discovery.member import KEY_BYTES, Member, View
+from ringcast.discovery.messages import agreement_codec
+from ringcast.discovery.messages.agreement import Decided, Hello
 from ringcast.discovery.messages.claims import Claim, Status
 from ringcast.discovery.messages.codec import PROTOCOL, Codec, Rejected, cluster_tag
+from ringcast.discovery.messages.fields import array_of, key_of, pack_member, unpack_member
 from ringcast.discovery.messages.membership import (
     Ack,
     Envelope,
@@ -21,6 +23,7 @@ from ringcast.discovery.messages.membership import (
     PingRequest,
     Refused,
 )
+from ringcast.discovery.partitions.table import PARTITIONS
 from ringcast.discovery.swim.gossip import wire_bytes
 
 pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]
@@ -152,3 +155,28 @@ def test_a_claimed_length_allocates_nothing() -> None:
     # An array that claims 2^32 - 1 entries, a text that claims as many bytes.
     for head in (b"\xdd\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff"):
         assert Codec("shop").decode(head) is Rejected.MALFORMED
+
+
+def test_a_refusal_round_trips() -> None:
+    codec, envelope = Codec("shop"), Envelope(ME, Refused("bank", 7))
+    assert codec.decode(codec.encode(envelope)) == envelope
+
+
+def test_the_cache_of_decoded_views_is_bounded() -> None:
+    codec = Codec("shop")
+    for number in range(1, 2 * agreement_codec._VIEWS_KEPT):
+        envelope = Envelope(ME, Decided("x", (View("x", number, (Member("me", "h:1"),)),)))
+        assert codec.decode(codec.encode(envelope)) == envelope
+        assert len(agreement_codec._views) <= agreement_codec._VIEWS_KEPT
+
+
+def test_fields_of_the_wrong_type_or_size_are_refused() -> None:
+    node_id, address, _, *rest = pack_member(Member("me", "h:1"))
+    with pytest.raises(ValueError, match="labels are not a map"):
+        unpack_member([node_id, address, "zone=a", *rest])
+    with pytest.raises(ValueError, match="3 elements, more than 2"):
+        array_of([1, 2, 3], most=2)
+    with pytest.raises(ValueError, match="fingerprint"):
+        key_of(bytes(KEY_BYTES + 1))
+    with pytest.raises(ValueError, match="not a set of partitions"):
+        agreement_codec._read_bits(bytes(PARTITIONS // 8 + 1))

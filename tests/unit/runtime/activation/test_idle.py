@@ -11,6 +11,7 @@ import pytest
 
 from ringcast import Actor, Timer, handler, tell, watching
 from tests.unit.runtime.places import Place, eventually, gates, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
 
 
 class Sleeper(Actor, idle_after=0.1):
@@ -126,6 +127,7 @@ class Early(Actor):
 # ---- idleness ------------------------------------------------------------------------------------
 
 
+@in_virtual_time()
 async def test_an_idle_actor_is_let_go_with_its_memory(place: Place) -> None:
     sleeper = place.node.ref(Sleeper, "s")
     await sleeper.set(5)
@@ -144,6 +146,7 @@ async def test_a_class_with_a_shorter_idle_time_is_deactivated_in_time(place: Pl
     await eventually(lambda: "stop: idle" in gates.seen)
 
 
+@in_virtual_time()
 async def test_messages_keep_an_actor(place: Place) -> None:
     sleeper = place.node.ref(Sleeper, "s")
     await sleeper.set(5)
@@ -152,6 +155,7 @@ async def test_messages_keep_an_actor(place: Place) -> None:
         assert await sleeper.get() == 5
 
 
+@in_virtual_time()
 async def test_a_pending_timer_keeps_an_actor(place: Place) -> None:
     sleeper = place.node.ref(Sleeper, "s")
     await sleeper.remind(0.3)
@@ -160,6 +164,7 @@ async def test_a_pending_timer_keeps_an_actor(place: Place) -> None:
     assert await sleeper.get() == 0
 
 
+@in_virtual_time()
 async def test_a_running_message_and_an_open_stream_keep_an_actor(place: Place) -> None:
     sleeper, busy = place.node.ref(Sleeper, "s"), place.node.ref(Sleeper, "b")
     await tell(busy.wait, "busy")
@@ -177,6 +182,7 @@ async def test_a_running_message_and_an_open_stream_keep_an_actor(place: Place) 
     await eventually(lambda: place.owner.stats()["actors"] == 0)
 
 
+@in_virtual_time()
 async def test_going_idle_is_no_end_for_a_watcher(place: Place) -> None:
     sleeper = place.node.ref(Sleeper, "s")
     await sleeper.get()
@@ -186,6 +192,7 @@ async def test_going_idle_is_no_end_for_a_watcher(place: Place) -> None:
         assert not ended.done()
 
 
+@in_virtual_time()
 async def test_stopping_a_keyed_actor_deactivates_it(place: Place) -> None:
     sleeper = place.node.ref(Sleeper, "s")
     await sleeper.set(5)
@@ -206,6 +213,7 @@ async def test_an_after_timer_fires_once(place: Place) -> None:
     await eventually(lambda: gates.seen == [("later", 2), ("now", 2)])
 
 
+@in_virtual_time()
 async def test_an_every_timer_fires_until_cancelled(place: Place) -> None:
     clock = place.node.ref(Clock, "c")
     await clock.every(0.01)
@@ -224,6 +232,7 @@ async def test_a_constructor_may_start_timers(place: Place) -> None:
     await eventually(lambda: gates.seen == ["ticked"])
 
 
+@in_virtual_time()
 async def test_a_cancelled_timer_does_not_tell(place: Place) -> None:
     clock, other = place.node.ref(Clock, "c"), place.node.ref(Clock, "o")
     await clock.after(0.02, "never")
@@ -233,6 +242,7 @@ async def test_a_cancelled_timer_does_not_tell(place: Place) -> None:
     assert gates.seen == [("end", 2)]
 
 
+@in_virtual_time()
 async def test_ticks_that_would_pile_up_are_skipped(place: Place) -> None:
     clock, other = place.node.ref(Clock, "c"), place.node.ref(Clock, "o")
     await clock.every_slow(0.01)
@@ -246,6 +256,7 @@ async def test_ticks_that_would_pile_up_are_skipped(place: Place) -> None:
     assert gates.seen.count("slow") <= 3
 
 
+@in_virtual_time()
 async def test_timers_end_with_their_activation(place: Place) -> None:
     clock, other = place.node.ref(Clock, "c"), place.node.ref(Clock, "o")
     await clock.every(0.01)

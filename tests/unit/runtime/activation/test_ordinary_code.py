@@ -235,12 +235,15 @@ async def test_calls_from_another_loop_are_refused(place: Place) -> None:
 
 
 async def test_a_stream_may_be_quiet_for_longer_than_an_ask_may_take() -> None:
+    async def read(caller: Node | Client, key: str) -> list[int]:
+        return [item async for item in caller.ref(Tool, key).news(2.5)]
+
     async with (
-        a_place(REMOTE, ask_timeout=0.1) as place,
-        Client(place.node.address, cluster=place.node.cluster, ask_timeout=0.1) as client,
+        a_place(REMOTE, ask_timeout=1.0) as place,
+        Client(place.node.address, cluster=place.node.cluster, ask_timeout=1.0) as client,
     ):
-        for caller in (place.owner, place.node, client):
-            assert [item async for item in caller.ref(Tool, "a").news(0.25)] == [1]
+        callers = place.owner, place.node, client
+        assert await asyncio.gather(*map(read, callers, "abc")) == [[1]] * 3
 
 
 @pytest.mark.slow

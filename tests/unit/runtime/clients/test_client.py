@@ -153,12 +153,12 @@ async def test_timeouts_report_where_the_call_was(client: Client) -> None:
     cart = client.ref(Cart, "ann")
     running = submit(cart.wait, "gate")
     await gates.entered("gate")
-    queued = await raised(using(cart, timeout=0.05).add("tea"))
+    queued = await raised(using(cart, timeout=0.5).add("tea"))
     assert isinstance(queued, CallTimeout)
     assert queued.certainty is NOT_SENT
     assert queued.place is not None
     assert queued.place.startswith("queued behind wait")
-    late = await raised(using(client.ref(Cart, "bob"), timeout=0.05).wait("other gate"))
+    late = await raised(using(client.ref(Cart, "bob"), timeout=0.5).wait("other gate"))
     assert isinstance(late, CallTimeout)
     assert late.certainty is MAYBE_EXECUTED
     assert late.place is not None

@@ -236,7 +236,7 @@ async def test_reminders_wait_for_the_next_run_of_their_node(
 async def test_an_idle_actor_is_activated_for_its_reminder(store: MemoryStore) -> None:
     async with books(LOCAL, store) as place:
         clock = place.node.ref(Clock, "c")
-        await clock.at("x", time.time() + 0.2, "woken")
+        await clock.at("x", time.time() + 1.0, "woken")
         await place.node.stop(clock)
         assert place.node.stats()["actors"] == 0
         await eventually(lambda: gates.seen == ["woken"])

@@ -230,18 +230,18 @@ async def test_a_call_that_would_not_be_answered_in_time_is_refused_at_once(plac
     assert gates.seen == list(range(20)), "in order, and what was refused has not run"
 
 
-async def test_a_lone_caller_gets_timeouts_with_a_location_and_no_refusals() -> None:
-    async with a_place(REMOTE) as place:
-        busy = place.node.ref(Busy, "b")
-        first = submit(busy.wait, "gate")
-        await gates.entered("gate")
-        for _ in range(3):
-            error = await raised(using(busy, timeout=0.05).note("late"))
-            assert isinstance(error, CallTimeout)
-            assert error.certainty is NOT_SENT
-            assert "queued behind wait" in str(error)
-        gates.let_go("gate")
-        await first
+@in_virtual_time(REMOTE)
+async def test_a_lone_caller_gets_timeouts_with_a_location_and_no_refusals(place: Place) -> None:
+    busy = place.node.ref(Busy, "b")
+    first = submit(busy.wait, "gate")
+    await gates.entered("gate")
+    for _ in range(3):
+        error = await raised(using(busy, timeout=0.05).note("late"))
+        assert isinstance(error, CallTimeout)
+        assert error.certainty is NOT_SENT
+        assert "queued behind wait" in str(error)
+    gates.let_go("gate")
+    await first
 
 
 async def test_calls_are_admitted_again_when_replies_arrive() -> None:

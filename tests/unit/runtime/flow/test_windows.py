@@ -69,6 +69,7 @@ async def test_waiting_senders_are_served_first_come_first_served(place: Place) 
     assert gates.seen == [*range(len(tellers)), *(f"ask {n}" for n in range(5))]
 
 
+@in_virtual_time()
 async def test_past_their_limit_waiting_senders_get_mailbox_full(place: Place) -> None:
     small = place.node.ref(Small, "s")
     tellers = await fill(place, small)

@@ -417,6 +417,7 @@ async def test_asking_for_a_stream_without_its_class_is_an_error(there: Place) -
     await eventually(lambda: there.owner.stats()["streams_open"] == 0)
 
 
+@in_virtual_time()
 async def test_the_limit_of_an_item_does_not_shrink_while_the_stream_waits_for_its_turn(place: Place) -> None:
     """Time spent in the mailbox does not shorten the reader's idle timeout."""
     source = using(place.node.ref(Source, "busy"), timeout=1.0)

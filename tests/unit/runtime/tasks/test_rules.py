@@ -66,6 +66,43 @@ def test_chunk_sizes(job: Job, waiting: int, expected: int) -> None:
     assert backlog.count == waiting - expected
 
 
+def test_a_task_that_has_failed_is_not_added_to_a_chunk() -> None:
+    backlog, job = Backlog(), Job("batched", TaskOptions(), least=30)
+    backlog.capacities = {"a": Capacity(ONE, {})}
+    backlog.add(Span(job, Discard(), 0, [0, 1]), Demand(ONE), 0.0)
+    backlog.add(Span(job, Discard(), 2, [2], failures=1), Demand(ONE), 0.0)
+    chunk = backlog.take(0, "a", 0.0)
+    assert chunk is not None
+    assert [span.payloads for span in chunk.spans] == [[0, 1]]
+
+
+def test_a_lane_is_offered_once_to_each_able_node_until_the_node_is_forgotten() -> None:
+    backlog = Backlog()
+    backlog.capacities = {"a": Capacity(ONE, {}), "b": Capacity(Resources(), {})}
+    backlog.add(Span(Job("any", TaskOptions()), Discard(), 0, [0]), Demand(ONE), 0.0)
+    for _ in range(2):
+        assert [node for node, _ in backlog.offers(["a", "b"], 0.0)] == ["a"]
+        assert list(backlog.offers(["a", "b"], 0.0)) == []
+        backlog.forget("a")
+
+
+def test_a_refused_demand_differs_from_one_that_no_member_suits() -> None:
+    backlog, large = Backlog(), Demand(Resources(2, 5), (("gpu", "yes"),))
+    backlog.capacities = {"a": Capacity(ONE, {})}
+    assert backlog.is_refused(Demand(ONE, refused_by=("a",)))
+    assert not backlog.is_refused(large)
+    assert backlog.missing(large) == "no member has slots=2 with memory=5 with the label gpu=yes"
+
+
+def test_forgetting_a_node_returns_only_its_pending_tickets() -> None:
+    slots = Slots()
+    slots.total = Resources(2)
+    slots.offer("a", 0, ONE)
+    slots.offer("b", 0, ONE)
+    of_a, _ = slots.requests(0.0)
+    assert slots.forget("a") == [of_a]
+
+
 def test_a_chunk_skips_tasks_that_were_cancelled_while_waiting() -> None:
     class Cancelled(Discard):
         def begin(self) -> bool:
