@@ -11,6 +11,8 @@ import asyncio
 import json
 import multiprocessing
 import re
+import sys
+from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import closing
@@ -25,6 +27,13 @@ from ringcast import Actor, Node, Seeds, run, tell
 from .paired import Operation, percent_lost, relative_rate
 
 PARTS = ["accuracy", "cost", "blocked", "page", "churn"]
+SCRAPER = """
+import sys
+from benchmarks.scraping import request
+for times in sys.stdin:
+    request(sys.argv[1], "/metrics", int(times), 0)
+    print(flush=True)
+"""
 
 Figure = tuple[str, float, float]
 """A description with its unit, the value, and the highest value that meets the goal."""
@@ -81,16 +90,27 @@ class Bench:
         shown = dict(re.findall(r'loop_seconds_total{actor_class="scraping:(\w+)\S+ (\S+)', scrapes.result()[0]))
         yield "error in loop times of 9 to 1, %", 100 * abs(float(shown["Heavy"]) / float(shown["Light"]) / 9 - 1), 20
 
-    async def rate(self, call: Operation, batch: int, is_scraped: bool) -> float:
-        """The other process gets an order in both cases, so that only the scrape differs."""
-        self.node._reports.stop()
-        return await relative_rate(call, lambda: self.get("/metrics", times=int(is_scraped)), batch=batch)
-
     async def cost(self, rounds: int) -> AsyncIterator[Figure]:
+        """Orders scrapes through a pipe: the executor's threads would cost more than a scrape."""
+
+        async def scrape(times: int) -> None:
+            assert scraper.stdin is not None
+            assert scraper.stdout is not None
+            scraper.stdin.write(b"%d\n" % times)
+            await scraper.stdout.readexactly(1)
+
+        async def rate(call: Operation, batch: int, is_scraped: bool) -> float:
+            self.node._reports.stop()
+            return await relative_rate(call, partial(scrape, is_scraped), batch=batch)
+
+        command = [sys.executable, "-c", SCRAPER, str(self.node.http_address)]
+        scraper = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
         local, remote = (node.ref(Light, 0).add for node in (self.node, self.caller))
         for name, call, batch in (("local tells", lambda: tell(local), 500), ("remote asks", remote, 10)):
-            lost, error = await percent_lost(partial(self.rate, call, batch), rounds)
+            lost, error = await percent_lost(partial(rate, call, batch), rounds)
             yield f"{name} lost to a scrape each second, % (±{error:.1f})", lost, 2
+        scraper.terminate()
+        await scraper.wait()
 
     async def blocked(self, seconds: int) -> AsyncIterator[Figure]:
         light = self.node.ref(Light, 0)

@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 from ...actors.actor import ActorType, imported_types
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
-from .timed import HANDLERS, ClassOverride, LoopClock, Override, TimedTurn
+from .timed import HANDLERS, ClassOverrides, LoopClock, Override, TimedTurn
 from .wording import clipped
 
 if TYPE_CHECKING:
@@ -50,10 +50,11 @@ class Meter:
         """By class, with a series for each method."""
         self.calls, self.saves = Estimate(), Estimate()
         self._host = host
-        self._clock = LoopClock(host.router)
-        self._asks = self.calls.probes["ask"] = _probe(ClassOverride(host.router, "ask", self._ask))
+        router = ClassOverrides(host.router)
+        self._clock = LoopClock(router)
+        self._asks = self.calls.probes["ask"] = _probe(router.add("ask", self._ask))
         self._writes = self.saves.probes[SAVE] = _probe(
-            Override(store, "write", self._write), Override(store, "begin", self._begin_write)
+            Override(store, "write", self._write).switch, Override(store, "begin", self._begin_write).switch
         )
         self._sampled: dict[tuple[Kind, Any], tuple[float, int]] = {}
         self._in_window: list[Probe] = []
@@ -207,9 +208,9 @@ class Meter:
         begin(write, done)
 
 
-def _probe(*overrides: Override | ClassOverride) -> Probe:
+def _probe(*overrides: Callable[[bool], None]) -> Probe:
     def switch(_: Probe, on: bool) -> None:
         for override in overrides:
-            override.switch(on)
+            override(on)
 
     return Probe(CALLS_BUDGET, switch)

@@ -46,28 +46,31 @@ class Override:
             self._original = None
 
 
-class ClassOverride:
-    """Like `Override`, but swaps the object's class, so an object can have only one.
+class ClassOverrides:
+    """Like `Override`, but swaps the object's class.
 
-    It is for the hottest method: once an instance attribute has shadowed a method, CPython never specialises calls of
-    that method again.
+    It is for the router, which has no instance dict: overriding in one would slow down every method call for good.
     """
 
-    def __init__(self, target: object, name: str, through: Callable[..., Any]) -> None:
-        """Start switched off."""
-        self._target, self._name, self._through = target, name, through
-        self._subclass: type | None = None
+    def __init__(self, target: object) -> None:
+        """Start with no overrides."""
+        self._target, self._base = target, type(target)
+        self._methods: dict[str, object] = {}
+        self._active = frozenset[str]()
+        self._classes: dict[frozenset[str], type] = {self._active: self._base}
 
-    def switch(self, on: bool) -> None:
-        """Install or remove the override."""
-        target, cls = self._target, type(self._target)
-        if on and cls is not self._subclass:
-            if self._subclass is None or self._subclass.__base__ is not cls:
-                method = staticmethod(functools.partial(self._through, getattr(target, self._name)))
-                self._subclass = type(cls.__name__, (cls,), {self._name: method, "__slots__": ()})
-            target.__class__ = self._subclass
-        elif not on and cls is self._subclass:
-            target.__class__ = cls.__bases__[0]
+    def add(self, name: str, through: Callable[..., Any]) -> Callable[[bool], None]:
+        """Prepare an override, and return the function that switches it."""
+        self._methods[name] = staticmethod(functools.partial(through, getattr(self._target, name)))
+        return functools.partial(self._switch, name)
+
+    def _switch(self, name: str, on: bool) -> None:
+        if on != (name in self._active):
+            active = self._active = self._active ^ {name}
+            if active not in self._classes:
+                methods = {one: self._methods[one] for one in active}
+                self._classes[active] = type(self._base.__name__, (self._base,), {**methods, "__slots__": ()})
+            self._target.__class__ = self._classes[active]
 
 
 class HandlerOverrides:
@@ -133,23 +136,23 @@ def _hide_frame(error: BaseException) -> None:
 class LoopClock:
     """Times the steps of handlers on one node, without the turns of other actors that they run inline."""
 
-    def __init__(self, router: object) -> None:
+    def __init__(self, router: ClassOverrides) -> None:
         """Watch the inline turns that `router` starts."""
         self._nested = 0.0
         self._depth = 0
-        self._override = Override(router, "_begin_nested", self._run_nested)
+        self._watch = router.add("_begin_nested", self._run_nested)
 
     def enter(self) -> float:
         """Start a step, and return the clock's reading."""
         self._depth += 1
-        self._override.switch(True)
+        self._watch(True)
         return monotonic() - self._nested
 
     def leave(self) -> float:
         """End a step, and return the clock's reading."""
         reading = monotonic() - self._nested
         self._depth -= 1
-        self._override.switch(self._depth > 0)
+        self._watch(self._depth > 0)
         return reading
 
     def _run_nested(self, begin: Callable[..., Any], *args: Any) -> Any:
