@@ -29,6 +29,7 @@ from ringcast.logger import get_logger
 
 from ...discovery.threads import TickThread
 from ..reports.frames import is_application, place_of
+from .gil_sharing import GilSharing
 
 BEAT = 0.25
 """Seconds between heartbeats, and between checks."""
@@ -73,6 +74,7 @@ class Watchdog:
         """Start watching, and call `tidy` at each heartbeat. Must be called on the loop's thread."""
         self._tidy = tidy
         self._loop = loop
+        self._gil = GilSharing(loop)
         self._watched = threading.get_ident()
         self._checked_at, self._cpu_time = monotonic(), process_time()
         self._on_beat()
@@ -84,6 +86,7 @@ class Watchdog:
         self._is_watching = False
         self._thread.stop()
         self._handle.cancel()
+        self._gil.stop()
 
     def longest_stall(self) -> float:
         """Return the seconds of the longest stall in the last minute, including one in progress. Thread-safe."""
@@ -113,6 +116,7 @@ class Watchdog:
         self.on_beat()
         self._beat, self._suspended_at_beat = now, self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
+        self._gil.check()
         self._tidy()
 
     def _late(self, now: float) -> float:

@@ -74,9 +74,8 @@ class Router:
 
     is_tracing = False
 
-    # Slots stay fast when `Meter` overrides methods, which slows down all attributes in the instance's dict.
+    # No instance dict: with one, every method call is slower once `Meter` has swapped the class.
     __slots__ = (
-        "__dict__",
         "__weakref__",
         "_first_number",
         "ask_timeout",

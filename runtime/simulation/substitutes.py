@@ -40,6 +40,7 @@ from ...discovery.threads import LoopThread, TickThread
 from ...security import authority
 from ..config import PROFILES
 from ..logs.setup import set_up_logs
+from ..node.gil_sharing import is_saturated
 from ..reports import observer, reporter
 from ..shared import catalog
 from ..stores import sqlite
@@ -187,6 +188,7 @@ class Substitutes:
             Share: partial(ContestedShare, world),
             LoopThread: partial(VirtualLoopThread, world),
             TickThread: partial(VirtualTickThread, world),
+            is_saturated: _never_saturated,
             WorkerPool: partial(VirtualPool, world),
             hardware: lambda: Hardware(process().machine.name, CORES, MEMORY),
             structlog.get_logger: get_logger,
@@ -296,3 +298,8 @@ def claim() -> None:
 def release() -> None:
     """Release the process-wide simulation lock."""
     _running.release()
+
+
+def _never_saturated(cpu_seconds: float, seconds: float) -> bool:
+    """Keep real CPU time from affecting the order of virtual timers."""
+    return False

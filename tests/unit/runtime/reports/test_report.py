@@ -71,7 +71,7 @@ async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself()
         await asyncio.sleep(meter.LINGER + 2)
         assert message.function is Clerk.work
         assert type(node.node._router) is Router
-        assert "_begin_nested" not in vars(node.node._router)
+        assert not hasattr(node.node._router, "__dict__")
 
 
 @pytest.mark.usefixtures("uncached")

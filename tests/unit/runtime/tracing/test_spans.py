@@ -29,7 +29,7 @@ from ringcast import (
     using,
 )
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.reports.timed import HANDLERS, LoopClock, TimedTurn
+from ringcast.runtime.reports.timed import HANDLERS, ClassOverrides, LoopClock, TimedTurn
 from ringcast.runtime.tracing.propagation import decode, encode
 from ringcast.tracing import add_trace
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates
@@ -247,7 +247,7 @@ async def test_an_unsampled_context_travels(has_sdk: bool, monkeypatch: pytest.M
 
 async def test_a_traced_turn_is_timed_for_reports_too(spans: Recording, here: Place) -> None:
     message, host, timed = actor_type(Cart).messages["nested"], here.node._host, list[object]()
-    clock = LoopClock(host.router)
+    clock = LoopClock(ClassOverrides(host.router))
     HANDLERS.add(message, host, lambda _, running: TimedTurn(running, clock, lambda a, b: timed.append((a, b))))
     try:
         with spans.span("root"):
