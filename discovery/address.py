@@ -8,6 +8,7 @@ Ambiguous input is rejected.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from ipaddress import ip_address
 
 from ringcast.errors import ConfigError
@@ -61,6 +62,7 @@ def host_and_port(text: str) -> tuple[str, int | None]:
     return host, int(port) if colon else None
 
 
+@lru_cache(maxsize=1024)  # every membership message names its sender's address
 def split_address(text: str) -> tuple[str, int]:
     """Return host and port of ``"host:port"``.
 

@@ -74,8 +74,8 @@ _WATCH_EVERY = 0.02
 _WRITE_AGAIN = 1.0
 """Seconds until a failed write of the voter record is retried, unless a vote triggers a write sooner."""
 
-_SNAPSHOT_INTERVAL = 0.25
-"""Seconds between snapshots of the counters, which other threads read."""
+_SNAPSHOT_INTERVAL = 0.2
+"""Minimum seconds between snapshots of the counters, which other threads read."""
 
 
 class Driver:

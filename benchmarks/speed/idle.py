@@ -1,8 +1,8 @@
 """The CPU time of an idle node, one process each, with the default timing on the loopback and on a network.
 
 The bare program has the wake-ups that failure detection and leases need, and nothing else. In each interval it pings
-one peer and asks all peers for a lease, and it answers theirs. It uses one blocking UDP socket, without an event loop,
-encryption or decoding. Linux only.
+one peer and asks all peers for a lease, and it answers theirs. It packs and encrypts each message, sends all
+of them over UDP from an asyncio loop, and checks and remembers nothing. Linux only.
 """
 
 from __future__ import annotations
@@ -16,6 +16,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import mean, median
+from typing import Any
+
+import msgpack
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from benchmarks.child import Child, ready
 from benchmarks.comparison import Comparison
@@ -73,21 +77,28 @@ async def node(profile: str, seeds: list[str]) -> None:
         await asyncio.Event().wait()
 
 
-def bare(interval: float, ports: set[int]) -> None:
+async def bare(interval: float, ports: set[int]) -> None:
+    cipher = AESGCM(bytes(32))
+    codec: Any = msgpack
+
+    def send(is_request: bool, port: int) -> None:
+        nonce = os.urandom(12)
+        udp.sendto(nonce + cipher.encrypt(nonce, codec.packb([is_request, "node", 1]), None), (_HOST, port))
+
+    def receive() -> None:
+        data, (_, port) = udp.recvfrom(128)
+        ports.add(port)
+        if codec.unpackb(cipher.decrypt(data[:12], data[12:], None))[0]:
+            send(False, port)
+
     with socket.socket(type=socket.SOCK_DGRAM) as udp:
         udp.bind((_HOST, 0))
+        asyncio.get_running_loop().add_reader(udp, receive)
         ready(f"{udp.getsockname()[1]} {os.getpid()} *")
         while True:
             for port in (*list(ports)[:1], *ports):
-                udp.sendto(b"request", (_HOST, port))
-            due = time.monotonic() + interval
-            with contextlib.suppress(TimeoutError):
-                while (left := due - time.monotonic()) > 0:
-                    udp.settimeout(left)
-                    data, peer = udp.recvfrom(64)
-                    ports.add(peer[1])
-                    if data == b"request":
-                        udp.sendto(b"answer", peer)
+                send(True, port)
+            await asyncio.sleep(interval)
 
 
 if __name__ == "__main__":
@@ -95,6 +106,6 @@ if __name__ == "__main__":
         case ["node", name, *others]:
             run(node(name, others))
         case [_, name, *others]:
-            bare(PROFILES[name].renewal, set(map(int, others)))
+            asyncio.run(bare(PROFILES[name].renewal, set(map(int, others))))
         case _:
             sys.exit("run `python -m benchmarks speed idle`")

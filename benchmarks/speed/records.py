@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from statistics import median
+from types import GenericAlias
 from typing import Any, NamedTuple
 
 import msgspec
@@ -66,7 +67,8 @@ def timer(work: Callable[[], object], times: int) -> Callable[[], float]:
 
 async def compare(mirror: Mirror, codec: Codec, title: str, cls: Any, rounds: int, times: int) -> list[Comparison]:
     lines = [cls(number, f"product {number}", number * 0.25, number % 2 == 0) for number in range(RECORDS)]
-    encoder, decoder = msgspec.msgpack.Encoder(), msgspec.msgpack.Decoder(list[cls])
+    encoder = msgspec.msgpack.Encoder()
+    decoder: Any = msgspec.msgpack.Decoder(GenericAlias(list, cls))
     assert await mirror.echo(lines) == lines
     ours, theirs = medians(
         rounds,

@@ -280,6 +280,11 @@ class Agreement:
             effects += self._announce_lineage(now)
         return self._conclude(effects, now)
 
+    def align_renewal(self, probe_at: float, now: float) -> None:
+        """Bring the lease renewal forward to the next probe, so that an idle node wakes once per interval."""
+        if self._state is not None and now < probe_at:
+            self._state.align_renewal(probe_at)
+
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         if self._has_departed:
@@ -287,7 +292,8 @@ class Agreement:
         if self._joiner is not None:
             return min(self.death_proofs.next_deadline(), self._joiner.next_deadline())
         assert self._state is not None, "a node looks for a lineage or has one"
-        return min(self.death_proofs.next_deadline(), self._state.next_deadline(now), self._meet_at)
+        due = min(self.death_proofs.next_deadline(), self._state.next_deadline(now))
+        return self._meet_at if self._meet_at < due and self._outsiders(self._state.view) else due
 
     # Entering a lineage
 
@@ -431,6 +437,10 @@ class Agreement:
         """Announce this lineage to live nodes that are not in the view."""
         assert self._state is not None, "announcing requires a lineage"
         self._meet_at = now + 2 * self._profile.renewal
-        known = {member.id for member in self._state.view.members}
-        to = [claim for claim in self._claims if claim.id not in known and not claim.status.is_final]
-        return [Send(claim.address, self._state.meet(now, is_reply=False)) for claim in to if claim.id != self.me.id]
+        state = self._state
+        return [Send(claim.address, state.meet(now, is_reply=False)) for claim in self._outsiders(state.view)]
+
+    def _outsiders(self, view: View) -> list[Claim]:
+        """Return the claims of the other live nodes that are not in the view."""
+        known = {self.me.id, *[member.id for member in view.members]}
+        return [claim for claim in self._claims if claim.id not in known and not claim.status.is_final]

@@ -15,7 +15,7 @@ from typing import cast
 
 import msgpack
 
-from ..msgpack_check import check_msgpack
+from ..msgpack_check import SHORT, check_msgpack
 from .agreement_codec import AGREEMENT_KINDS, pack_agreement, unpack_agreement
 from .claims import Claim, Status
 from .fields import (
@@ -118,7 +118,8 @@ class Codec:
         `Refused` is accepted from any cluster and protocol version, because it explains such a mismatch.
         """
         try:
-            check_msgpack(data, depth=LEVELS_MAX)
+            if len(data) > SHORT:  # msgpack limits lengths to the size of the data, and the fields' checks the depth
+                check_msgpack(data, depth=LEVELS_MAX)
             protocol, tag, kind_number, sender, body, claims = array_of(_unpack(data), 6)
             kind = _KINDS[number_of(kind_number)]
             if kind is not Refused and (protocol != PROTOCOL or tag != self._tag):

@@ -76,7 +76,7 @@ class _Probe:
     by_tcp: bool = False
     helpers: int = 0
     nacks: set[str] = field(default_factory=set[str])
-    asked_others: bool = False
+    is_timeout_handled: bool = False
 
     @property
     def is_answered(self) -> bool:
@@ -119,6 +119,11 @@ class Swim:
         """Return whether a later incarnation of the claim's node is known, which makes the claim stale."""
         peer = self._peers.get(claim.id)
         return peer is not None and peer.claim.incarnation > claim.incarnation
+
+    @property
+    def next_probe_at(self) -> float:
+        """The earliest start of the next probe."""
+        return self._next_probe_at
 
     # Events
 
@@ -237,7 +242,7 @@ class Swim:
     def _probe_deadline(self) -> float:
         if self._probe is None:
             return self._next_probe_at
-        return self._probe.ends_at if self._probe.asked_others else self._probe.asks_others_at
+        return self._probe.ends_at if self._probe.is_timeout_handled else self._probe.asks_others_at
 
     def _compensate_for_pause(self, now: float) -> None:
         # Probe deadlines are the most regular ones, so their lateness measures how long this node was paused.
@@ -339,20 +344,17 @@ class Swim:
         return effects
 
     def _expired(self, now: float) -> list[_Peer]:
-        members = len(self.alive()) + 1
-        return [
-            peer
-            for _, peer in sorted(self._peers.items())
-            if peer.suspicion is not None and now >= peer.suspicion.deadline(members, self._profile)
-        ]
+        suspects = [(peer, peer.suspicion) for _, peer in sorted(self._peers.items()) if peer.suspicion is not None]
+        members = len(self.alive()) + 1 if suspects else 0
+        return [peer for peer, suspicion in suspects if now >= suspicion.deadline(members, self._profile)]
 
     # Probes
 
     def _advance_probe(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         probe = self._probe
-        if probe is not None and not probe.asked_others and now >= probe.asks_others_at:
-            probe.asked_others = True
+        if probe is not None and not probe.is_timeout_handled and now >= probe.asks_others_at:
+            probe.is_timeout_handled = True
             if not probe.is_answered:
                 effects += self._ask_others(probe)
         if probe is not None and now >= probe.ends_at:
@@ -433,6 +435,8 @@ class Swim:
                 probe.by_tcp = True
             else:
                 probe.by_udp = True
+            # Skip the wake-up at the probe's timeout, unless a suspicion needs it to measure a pause.
+            probe.is_timeout_handled |= all(peer.suspicion is None for peer in self._peers.values())
             return []
         relayed = self._relays.answered(seq)
         if relayed is None:
@@ -460,6 +464,8 @@ class Swim:
         if now < self._next_gossip_at:
             return []
         self._next_gossip_at = now + self._profile.gossip_interval
+        if not self._queue:
+            return []
         others = self.alive()
         effects: list[Effect] = []
         for claim in self._rng.sample(others, min(self._profile.gossip_fanout, len(others))):
@@ -483,6 +489,8 @@ class Swim:
         first = () if about is None or about.status is Status.ALIVE else (about,)
         if by_tcp:
             return Send(to.address, message, first)
+        if not self._queue:
+            return SendUdp(to.address, to.identity, message, first)
         room = self._profile.datagram_bytes - OVERHEAD_BYTES_MAX - _FRAMING_BYTES - wire_bytes(self.me)
         if isinstance(message, Ping | PingRequest):
             room -= len(message.target.encode())

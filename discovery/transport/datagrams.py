@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any
 
@@ -27,6 +28,11 @@ _RESOLVED_FOR = 30.0
 
 _NAMES_MAX = 1024
 """Size of the name cache. The least recently resolved name is evicted."""
+
+
+@lru_cache(maxsize=_NAMES_MAX)
+def _normalized(ip: str) -> str:
+    return str(ip_address(ip))
 
 
 class Datagrams:
@@ -70,7 +76,7 @@ class Datagrams:
 
     def _literal(self, host: str) -> str | None:
         try:
-            return str(ip_address(host))
+            return _normalized(host)
         except ValueError:
             asked_at, literal = self._resolved.get(host, (float("-inf"), None))
             if self._loop.time() >= asked_at + _RESOLVED_FOR:

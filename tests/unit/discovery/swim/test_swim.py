@@ -534,3 +534,18 @@ def test_leaving_tells_everyone_both_ways_and_then_is_silent() -> None:
     assert bench.hear("a", Ping(7, "me")) == []
     assert bench.swim.tick(bench.now + 60) == []
     assert bench.swim.next_deadline() == float("inf")
+
+
+@pytest.mark.parametrize("has_suspect", [False, True])
+def test_an_answered_probe_wakes_at_its_timeout_only_during_a_suspicion(has_suspect: bool) -> None:
+    bench = Bench("a", "b", profile=replace(LOCAL, gossip_interval=60.0))
+    ping = bench.run_to_ping()
+    bench.hear(ping.target, Ack(ping.seq), *[claim("c", Status.SUSPECT, by="a")] * has_suspect)
+    assert bench.swim.next_deadline() == bench.now + (LOCAL.probe_timeout if has_suspect else LOCAL.probe_interval)
+    assert bench.run(bench.now + LOCAL.probe_timeout) == []
+
+
+def test_a_ping_request_carries_gossip() -> None:
+    bench = Bench("a", "b", profile=replace(LOCAL, gossip_interval=60.0))
+    datagram, _ = bench.run_to(PingRequest)
+    assert set(datagram.claims) == {claim("a"), claim("b")}

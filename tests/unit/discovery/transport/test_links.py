@@ -315,7 +315,7 @@ async def test_an_unauthenticated_connection_times_out(is_encrypted: bool, monke
 
 
 async def test_a_dial_that_is_not_answered_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 0.05)
+    monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 1.0)  # must outlast connecting, also on a busy machine
     async with ends(trust_of("a"), trust_of("b")) as [a, b]:
         b.deafen()
         a.say(b)
