@@ -76,7 +76,7 @@ class NodeConfig:
         half_frame_timeout: How long a peer may be silent in the middle of a frame. Until then its connection and the
             partial frame are kept.
         handshake_timeout: How long a new connection may take to state its purpose and authenticate.
-        handshakes_pending: Maximum concurrent handshakes. When it is reached, the oldest is dropped. Half are reserved
+        handshakes_pending: Maximum concurrent handshakes. When it is reached, an old one is dropped. Half are reserved
             for members' addresses.
         handshakes_per_address: Maximum concurrent handshakes from one address of another machine.
         handshake_rate: New connections per second from one remote address, with bursts of twice as many. Further ones

@@ -10,9 +10,9 @@ from tests.simulation.planted_stores import PLANTED
 from tests.simulation.stories import durable
 
 FOUND_BY = {
-    "no_version_check": 4,
+    "no_version_check": 8,
     "claim_without_fence": 0,
-    "acknowledged_before_commit": 4,
+    "acknowledged_before_commit": 9,
     "refused_is_done": 9,
     "forgotten_keys": 48,
     "repeated_as_another": 8,
