@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Generic, ParamSpec, TypeVar, cast, get_origin
 
 from ringcast.values import dataclass
@@ -41,6 +42,12 @@ def require_concrete(cls: type) -> None:
         raise TypeError(f"{cls.__qualname__} is abstract: implement {missing} in a subclass")
 
 
+@lru_cache(maxsize=256)
+def _check_call(constructor: Callable[..., Any], positional: int, *keywords: str) -> None:
+    """Raise `TypeError` unless a constructor takes such arguments. Cached, because signatures are slow to build."""
+    signature(constructor).bind(None, *range(positional), **dict.fromkeys(keywords))
+
+
 def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Props[ActorT]:
     """Describe an actor to spawn: ``props(Worker, "queue", retries=3)``.
 
@@ -55,7 +62,7 @@ def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Pro
             raise TypeError(f"{actor_class.__qualname__} has no constructor of its own; it takes no arguments")
     else:
         try:
-            signature(actor_class.__init__).bind(None, *args, **kwargs)
+            _check_call(actor_class.__init__, len(args), *kwargs)
         except TypeError as error:
             raise TypeError(f"props({actor_class.__qualname__}, …): {error}") from None
     return Props(cast("type[ActorT]", actor_class), args, dict(kwargs))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from ringcast.values import dataclass
 
@@ -79,14 +79,14 @@ class Begin:
     Attributes:
         host: The node incarnation.
         rows: The actors to start.
-        children: The existing named children of these actors, by parent.
+        children: The existing named children of these actors, by parent. Lazy, because they may be many.
         held: The actors that get a cell now, but start only on their supervisor's request.
         is_restart: Whether any of the actors ran before. Restarts come in bursts, so they are rate-limited.
     """
 
     host: Identity
     rows: tuple[Row, ...]
-    children: Mapping[RowId, tuple[Row, ...]]
+    children: Mapping[RowId, Iterator[Row]]
     held: frozenset[RowId]
     is_restart: bool
 

@@ -7,19 +7,14 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import (
-    NOT_SENT,
-    CallError,
-    Unreachable,
-)
+from ringcast.errors import NOT_SENT, CallError, Unreachable
 
 from ...actors.placement import Labels, LeastLoaded, Near, Placement
 from ...actors.ref import SPAWNED, ActorRef, display
+from ...discovery.member import Identity
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.ring import key_hash, partition_of
-from .decisions import (
-    Effect,
-)
+from .decisions import Effect
 from .leader import Leader
 from .rows import Row
 
@@ -46,8 +41,25 @@ class HostChoice:
         self._execute = execute
         self._locate = locate
 
-    async def place(self, row: Row, is_new: bool) -> None:
-        """Choose a host for a row and report the result to the leader."""
+    def place(self, row: Row, is_new: bool) -> None:
+        """Choose a host for a row and report the result to the leader, now or later."""
+        if (host := self.on_ring(row)) is None:
+            self._host.background(self._place_later(row, is_new))
+        else:
+            self._execute(self._leader.placed(row.id, host, f"node {host[0]} has left", monotonic()))
+
+    def on_ring(self, row: Row) -> Identity | None:
+        """Return the host of a row in the common case: the ring decides, and no other node has to be asked."""
+        kinds, (name, path) = self._host.kinds, row.id
+        owners = kinds.owners(kinds.named(name))
+        if not owners or placement_from_wire(self._host.codec.unpack(row.spec)[1]) is not None:
+            return None
+        member = kinds.members.get(owners[partition_of(key_hash(name, (SPAWNED, path)))])
+        if member is None or self._system.peers.is_over(member.id):
+            return None
+        return member.identity if member.id == self._host.node_id or member.has_secret else None
+
+    async def _place_later(self, row: Row, is_new: bool) -> None:
         try:
             host = await self._choose(row)
         except CallError as error:

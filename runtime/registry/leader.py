@@ -15,13 +15,17 @@
 
 A request for a row that this member does not lead gets `Moved`, and the caller looks up the leader again.
 
+Work on all rows of a partition, or all children of an actor, is a *job* that advances by `STEPS` with each `flush`.
+Requests for a partition wait until its rows have been checked against the view.
+
 `host_choice` picks hosts, `starting` limits the restart rate, and `supervision.children` has the supervision rules.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
 
@@ -48,6 +52,12 @@ from .rows import Notes, Row, RowId, partition_of_path
 PLACE_AGAIN = 1.0
 """Seconds until placement is retried for a row that found no host, or whose host refused it."""
 
+STEPS = 50
+"""The most steps of jobs between two calls of `flush`. A step changes one row, or inspects `SCAN` rows."""
+SCAN = 25
+
+Steps = Iterator[list[Effect]]
+
 
 class Phase(enum.Enum):
     """The pending step of a row that this member leads. A running, fully replicated actor has no phase."""
@@ -72,7 +82,12 @@ class Leader:
         """The number of rows that were placed again because their host was lost or left."""
         self._runs: frozenset[Identity] = frozenset()
         self._phases: dict[RowId, Phase] = {}
-        self._led: frozenset[int] = frozenset()
+        self._led: set[int] = set()
+        """The partitions whose rows have all been checked since this member began to lead them."""
+        self._serving: set[int] = set()
+        """The partitions whose rows have been checked against the current view."""
+        self._jobs: deque[Steps] = deque()
+        self._steps_left = STEPS
         self._claims: dict[RowId, dict[int, str]] = {}
         self._fresh: set[RowId] = set()
         self._held: set[RowId] = set()
@@ -80,7 +95,7 @@ class Leader:
         self._releases: dict[RowId, dict[int, None]] = {}
         self._ends: dict[RowId, list[int]] = {}
         self._note_writes: dict[RowId, dict[int, None]] = {}
-        self._queued: dict[int, list[Callable[[float], list[Effect]]]] = {}
+        self._queued: dict[int, deque[Callable[[float], list[Effect]]]] = {}
         self._to_start: dict[Identity, dict[RowId, None]] = {}
         self._starting: dict[Identity, frozenset[RowId]] = {}
         self._again_at: dict[RowId, float] = {}
@@ -93,7 +108,7 @@ class Leader:
         tokens = self._all_tokens()
         self.replicas.clear()
         self._phases.clear()
-        self._led = frozenset()
+        self._led.clear()
         self._runs = frozenset()
         self._clear_requests()
         return [Answer(token, Moved()) for token in tokens]
@@ -107,6 +122,8 @@ class Leader:
         return sorted(tokens)
 
     def _clear_requests(self) -> None:
+        self._serving.clear()
+        self._jobs.clear()
         self._claims.clear()
         self._fresh.clear()
         self._held.clear()
@@ -130,12 +147,14 @@ class Leader:
         queued, self._queued = self._queued, {}
         self._runs = frozenset(member.identity for member in view.members)
         is_next = self.replicas.view is not None and view.number == self.replicas.view.number + 1
-        self._led = frozenset(partition for partition in self._led if is_next and self.replicas.is_settled(partition))
+        before = {partition for partition in self.replicas.partitions if self.replicas.is_settled(partition)}
         replica_effects = self.replicas.install(view, now)
-        self._led = frozenset(partition for partition in self._led if self.replicas.leads(partition))
-        self._phases = {
-            row_id: phase for row_id, phase in self._phases.items() if partition_of_path(row_id[1]) in self._led
-        }
+        led = {partition for partition in self._led & before if is_next and self.replicas.leads(partition)}
+        if not led:
+            self._phases.clear()
+        elif led != before | self._led:
+            self._phases = {row: phase for row, phase in self._phases.items() if partition_of_path(row[1]) in led}
+        self._led = led
         effects += self._apply(replica_effects, now)
         for partition in sorted(queued):
             for ask in queued[partition]:
@@ -154,30 +173,55 @@ class Leader:
         effects: list[Effect] = []
         for effect in replica_effects:
             match effect:
-                case Send():
-                    effects.append(effect)
-                case Settled(partition):
-                    effects += self._settled(partition, now)
-                case _:
+                case Committed():
                     effects += self._on_committed(effect, now)
+                case Settled(partition):
+                    effects += self._add_job(self._review(partition, now))
+                case _:
+                    effects.append(effect)
         return effects
 
-    def _settled(self, partition: int, now: float) -> list[Effect]:
-        """Check each row of a partition that has just settled, then handle the queued requests."""
-        was_led = partition in self._led
-        self._led |= {partition}
+    def _add_job(self, job: Steps) -> list[Effect]:
+        self._jobs.append(job)
+        return self._run_jobs() if len(self._jobs) == 1 else []
+
+    def _run_jobs(self) -> list[Effect]:
         effects: list[Effect] = []
-        rows = self.replicas.partitions[partition].rows
-        runs, phases = self._runs, self._phases
-        unsettled = [
-            row for row in rows.values() if not was_led or row.host not in runs or row.ended or row.id in phases
-        ]
-        for row in sorted(unsettled, key=lambda row: (row.path.count("/"), row.version)):
-            if row.id in rows:  # it may have been removed together with an ancestor
-                effects += self._reconcile(rows[row.id], was_led, now)
-        for ask in self._queued.pop(partition, ()):
-            effects += ask(now)
+        while self._jobs and self._steps_left:
+            self._steps_left -= 1
+            step = next(self._jobs[0], None)
+            if step is None:
+                self._jobs.popleft()
+            else:
+                effects += step
         return effects
+
+    def _review(self, partition: int, now: float) -> Steps:
+        """Check each row of a partition that has just settled, parents first. Then handle the queued requests."""
+        was_led = partition in self._led
+        rows, runs, phases = self.replicas.partitions[partition].rows, self._runs, self._phases
+        by_depth: dict[int, deque[RowId]] = {}
+        for count, seen in enumerate(_snapshot(rows), 1):
+            if not was_led or seen.host not in runs or seen.ended or seen.id in phases:
+                by_depth.setdefault(seen.path.count("/"), deque()).append(seen.id)
+            if count % SCAN == 0:
+                yield []
+        for _, row_ids in sorted(by_depth.items()):
+            while row_ids:
+                row_id = row_ids.popleft()
+                if row_id in rows and self._must_relocate(rows[row_id]):
+                    yield from self._take_down_children(rows[row_id], now, named_too=False)
+                # The row may have been removed together with an ancestor.
+                yield self._reconcile(rows[row_id], was_led, now) if row_id in rows else []
+        self._led.add(partition)
+        queued = self._queued.setdefault(partition, deque())
+        while queued:
+            self._serving.add(partition)  # only for this request: new ones must not overtake those in the queue
+            effects = queued.popleft()(now)
+            self._serving.remove(partition)
+            yield effects
+        del self._queued[partition]
+        self._serving.add(partition)
 
     def _reconcile(self, row: Row, was_led: bool, now: float) -> list[Effect]:
         if row.ended is not None:
@@ -187,7 +231,7 @@ class Leader:
         if row.host is None:
             return self._place(row, now)
         if row.host not in self._runs:
-            return self._lost(row, now)
+            return self._place(row, now) if self._must_relocate(row) else self._end(row, "lost", now)
         if not was_led or phase is Phase.STARTING:
             self._start(row)
         elif phase in (Phase.WRITING, Phase.NOTING):
@@ -196,47 +240,39 @@ class Leader:
             return self._place(row, now)
         return []
 
-    def _lost(self, row: Row, now: float) -> list[Effect]:
-        """End or relocate an actor whose host has left the view."""
-        if row.restart is TEMPORARY or row.is_local:
-            return self._end(row, "lost", now)
-        return [*self._stop_unnamed_children(row, now), *self._place(row, now)]
+    def _must_relocate(self, row: Row) -> bool:
+        """Return whether an actor's host has left the view, and the actor continues elsewhere."""
+        is_lost = row.ended is None and row.host is not None and row.host not in self._runs
+        return is_lost and row.restart is not TEMPORARY and not row.is_local
 
-    def _stop_unnamed_children(self, parent: Row, now: float) -> list[Effect]:
-        """Stop the unnamed children of a lost parent, and their descendants."""
-        effects: list[Effect] = []
+    def _take_down_children(self, parent: Row, now: float, *, named_too: bool) -> Steps:
+        """Stop children of a lost parent, and their descendants."""
         replica = self.replicas.partitions[parent.partition]
-        for child_id in tuple(replica.children.get(parent.id, ())):
-            effects += self._take_down(replica.rows[child_id], now) if not replica.rows[child_id].is_named else []
-        return effects
-
-    def _take_down(self, row: Row, now: float) -> list[Effect]:
-        if row.ended is not None:
-            return []
-        if row.host in self._runs:
-            return [Stopping(row)]  # the actor stops its own children and reports its end
-        replica = self.replicas.partitions[row.partition]
-        effects = self._end(row, "stopped", now)
-        for child_id in tuple(replica.children.get(row.id, ())):
-            effects += self._take_down(replica.rows[child_id], now)
-        return effects
+        for seen in _snapshot(replica.children.get(parent.id, {})):
+            row = replica.rows.get(seen.id)
+            if row is None or row.ended is not None or (row.is_named and not named_too):
+                yield []
+            elif row.host in self._runs:
+                yield [Stopping(row)]  # the actor stops its own children and reports its end
+            else:
+                yield from self._take_down_children(row, now, named_too=True)  # first: a new view ends this job
+                yield self._end(row, "stopped", now)
 
     # ---- requests --------------------------------------------------------------------------------
 
     def _ask(self, row_id: RowId, token: int, ask: Callable[[float], list[Effect]], now: float) -> list[Effect] | None:
-        """Redirect or defer a request unless its partition is settled here; return None if it is."""
+        """Redirect or defer a request unless its partition is served here; return None if it is."""
         partition = partition_of_path(row_id[1])
+        if partition in self._serving:
+            return None
         if self.replicas.view is None or not self.replicas.leads(partition):
             return [Answer(token, Moved())]
-        if self.replicas.is_settled(partition):
-            return None
-        effects = self._apply(self.replicas.lead(partition), now)
-        if self.replicas.is_settled(partition):
-            return [*effects, *ask(now)]
-        self._queued.setdefault(partition, []).append(ask)
-        return effects
+        self._queued.setdefault(partition, deque()).append(ask)
+        return self._apply(self.replicas.lead(partition), now)
 
-    def claim(self, token: int, requested: Row, now: float, *, is_held: bool = False) -> list[Effect]:
+    def claim(
+        self, token: int, requested: Row, now: float, *, is_held: bool = False, host: Identity | None = None
+    ) -> list[Effect]:
         """Create a row or find the existing one. Reply once the actor is on its host, or has to wait for a host.
 
         Args:
@@ -244,6 +280,7 @@ class Leader:
             requested: The row that the spawner proposes. Only a node-local actor has its host set.
             now: Monotonic seconds.
             is_held: Whether the actor starts only on its supervisor's request.
+            host: The host for a new row, if it is already chosen. That saves the `Place` effect.
         """
         late = self._ask(requested.id, token, lambda now: self.claim(token, requested, now, is_held=is_held), now)
         if late is not None:
@@ -258,8 +295,8 @@ class Leader:
         self._fresh.add(requested.id)
         if is_held:
             self._held.add(requested.id)
-        if requested.host is not None:
-            return self._write(self._next(requested, host=requested.host), now)
+        if requested.host is not None or host in self._runs:
+            return self._write(self._next(requested, host=requested.host or host), now)
         row = self._next(requested, host=None)
         self.replicas.partitions[row.partition].put(row)
         self._phases[row.id] = Phase.PLACING
@@ -387,23 +424,24 @@ class Leader:
         del self._phases[row.id]
         self._fresh.discard(row.id)
         self._held.discard(row.id)
-        located = Located(row.host)
-        tokens = [*self._waiters.pop(row.id, {}), *self._releases.pop(row.id, {})]
-        waiting: list[Effect] = [Answer(token, located) for token in tokens]
-        return [*self._answer_claims(row), *waiting, *self._release_children(row.id, now)]
+        effects = self._answer_claims(row)
+        for token in (*self._waiters.pop(row.id, ()), *self._releases.pop(row.id, ())):
+            effects.append(Answer(token, Located(row.host)))
+        return effects + self._release_children(row, now)
 
     def _answer_claims(self, row: Row) -> list[Effect]:
         claims = self._claims.pop(row.id, {})
         return [Answer(token, Claimed(row, claim == row.claim)) for token, claim in claims.items()]
 
-    def _release_children(self, row_id: RowId, now: float) -> list[Effect]:
+    def _release_children(self, parent: Row, now: float) -> list[Effect]:
         """Place the lost children of a supervisor that is now running or has ended."""
-        replica = self.replicas.partitions[partition_of_path(row_id[1])]
-        effects: list[Effect] = []
-        for child_id in tuple(replica.children.get(row_id, ())):
-            if self._phases.get(child_id) is Phase.WAITING:
-                effects += self._place(replica.rows[child_id], now)
-        return effects
+        children = self.replicas.partitions[parent.partition].children.get(parent.id)
+        return [] if children is None else self._add_job(self._place_waiting(children, now))
+
+    def _place_waiting(self, children: dict[RowId, Row], now: float) -> Steps:
+        for seen in _snapshot(children):
+            row = children.get(seen.id)
+            yield self._place(row, now) if row and self._phases.get(row.id) is Phase.WAITING else []
 
     # ---- phase transitions -----------------------------------------------------------------------
 
@@ -414,7 +452,7 @@ class Leader:
     def _next(self, row: Row, *, host: Identity | None, ended: str | None = None) -> Row:
         assert self.replicas.view is not None, "nothing is written without a view"
         self._count += 1
-        return replace(row, host=host, version=(self.replicas.view.number, self._count), ended=ended)
+        return row.updated(host, (self.replicas.view.number, self._count), ended)
 
     def _write(self, row: Row, now: float) -> list[Effect]:
         self._phases[row.id] = Phase.WRITING if row.ended is None else Phase.ENDING
@@ -475,13 +513,21 @@ class Leader:
         ]
         self.replicas.forget(row)
         self._phases.pop(row.id, None)
-        return [*(Answer(token, gone) for token in tokens), *self._release_children(row.id, now)]
+        return [*(Answer(token, gone) for token in tokens), *self._release_children(row, now)]
 
     # ---- time ------------------------------------------------------------------------------------
 
+    @property
+    def has_work(self) -> bool:
+        """Whether `flush` has more to do."""
+        return bool(self._jobs) or self.replicas.has_work
+
     def flush(self) -> list[Effect]:
-        """Return the unsent writes, and one batch of starts for each host that has none in flight."""
-        effects: list[Effect] = [effect for effect in self.replicas.flush() if isinstance(effect, Send)]
+        """Advance the jobs. Return unsent writes too, and one batch of starts for each host that has none in flight."""
+        self._steps_left = STEPS
+        self._jobs.rotate(-1)  # a large tree must not hold up the others
+        effects = self._run_jobs()
+        effects += [effect for effect in self.replicas.flush() if isinstance(effect, Send)]
         for host in sorted(self._to_start.keys() - self._starting.keys()):
             waiting, rows = self._to_start[host], list[Row]()
             while waiting and not rows:
@@ -499,10 +545,11 @@ class Leader:
                 effects.append(Begin(host, tuple(rows), children, held, is_restart))
         return effects
 
-    def _named_children(self, row: Row) -> tuple[Row, ...]:
-        replica = self.replicas.partitions[row.partition]
-        children = (replica.rows[child] for child in replica.children.get(row.id, ()))
-        return tuple(replace(child, spec=b"") for child in children if child.ended is None and child.is_named)
+    def _named_children(self, row: Row) -> Iterator[Row] | None:
+        children = self.replicas.partitions[row.partition].children.get(row.id)
+        if children is None:
+            return None
+        return (child for child in _snapshot(children) if child.ended is None and child.is_named)
 
     def tick(self, now: float) -> list[Effect]:
         """Resend unanswered messages and retry the placements that are due."""
@@ -531,3 +578,9 @@ class Leader:
         waiting = [row_id for row_id, phase in self._phases.items() if phase in (Phase.PLACING, Phase.WAITING)]
         rows = [row for row_id in waiting if (row := self.replicas.row(row_id)) is not None]
         return [(row, self.why.get(row.id, self._phases[row.id].value)) for row in rows]
+
+
+def _snapshot(rows: dict[RowId, Row]) -> Iterator[Row]:
+    """Iterate over the present rows. Each is released as it is returned, so that they are not all freed at the end."""
+    queue = deque(rows.values())
+    return (queue.popleft() for _ in range(len(queue)))

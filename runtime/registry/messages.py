@@ -6,12 +6,21 @@ sequence number that increases per sender and view, so a delayed message cannot 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
 from ringcast.values import dataclass
 
-from .rows import Row, RowId, Version, row_from_wire
+from ...discovery.member import Member
+from .rows import Row, RowId, Version, rows_from_wire, rows_to_wire
+
+BATCHES = "spawn"
+"""The feature of members that read batched requests, tables of rows, and `Rows` in parts. Release 0.1 lacks it."""
+
+
+def reads_batches(members: Mapping[str, Member], *nodes: str) -> bool:
+    """Return whether all of these nodes are members with the feature `BATCHES`."""
+    return all(node in members and BATCHES in members[node].features for node in nodes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +64,20 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Answers `Fetch` with all rows of one partition."""
+    """Answers `Fetch` with the rows of one partition. In a part, `before` and `after` count the other rows."""
 
     view: int
     seq: int
     partition: int
     rows: tuple[Row, ...]
+    before: int = 0
+    after: int = 0
+
+    def parts(self, size: int) -> Iterator[Rows]:
+        """Split a whole partition into messages of at most `size` rows."""
+        for start in range(0, len(self.rows) or 1, size):
+            rows = self.rows[start : start + size]
+            yield Rows(self.view, self.seq, self.partition, rows, start, len(self.rows) - start - len(rows))
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,8 +118,8 @@ Message = Offer | OfferAck | Safe | Digests | Fetch | Rows | InSync | Put | PutA
 _KINDS: tuple[type[Message], ...] = (Offer, OfferAck, Safe, Digests, Fetch, Rows, InSync, Put, PutAck, Forget)
 
 
-def to_wire(message: Message) -> list[Any]:
-    """Encode a message as plain values."""
+def to_wire(message: Message, as_table: bool = False) -> list[Any]:
+    """Encode a message as plain values; see `rows_to_wire`."""
     code = _KINDS.index(type(message))
     match message:
         case Offer(view, replicas):
@@ -113,10 +130,10 @@ def to_wire(message: Message) -> list[Any]:
             return [code, view, {**digests}]
         case Safe(view, partitions) | Fetch(view, partitions) | InSync(view, partitions):
             return [code, view, [*partitions]]
-        case Rows(view, seq, partition, rows):
-            return [code, view, seq, partition, [row.to_wire() for row in rows]]
+        case Rows(view, seq, partition, rows, before, after):
+            return [code, view, seq, partition, rows_to_wire(rows, as_table), before, after]
         case Put(view, seq, rows):
-            return [code, view, seq, [row.to_wire() for row in rows]]
+            return [code, view, seq, rows_to_wire(rows, as_table)]
         case _:
             return [code, message.view, [[*row_id, *version] for row_id, version in message.rows]]
 
@@ -136,9 +153,9 @@ def from_wire(parts: list[Any]) -> Message:
     if kind is Digests:
         return Digests(view, rest[0])
     if kind is Rows:
-        return Rows(view, rest[0], rest[1], tuple(map(row_from_wire, rest[2])))
+        return Rows(view, rest[0], rest[1], tuple(rows_from_wire(rest[2])), *rest[3:5])
     if kind is Put:
-        return Put(view, rest[0], tuple(map(row_from_wire, rest[1])))
+        return Put(view, rest[0], tuple(rows_from_wire(rest[1])))
     if kind is PutAck or kind is Forget:
         named = tuple(((name, path), (number, count)) for name, path, number, count in rest[0])
         return PutAck(view, named) if kind is PutAck else Forget(view, named)

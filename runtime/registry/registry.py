@@ -4,7 +4,7 @@ Replication messages to one member are batched per iteration of the event loop. 
 exchange with every member. To spread out the handshakes, the newer member of each pair connects, to one peer after
 another, and the older member waits for that connection.
 
-A request about an actor goes to the leader of its row. It is retried if the view changes or the leader does not reply.
+A request about an actor goes to the leader of its row. See `requests` and `serving`.
 
 Members accept no registry messages from a limited node. Such a node therefore receives none, holds no replicas, and
 runs only its own spawned actors. A node's certificate determines whether it is limited, not the node's own claim.
@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -24,47 +24,37 @@ from ringcast.errors import (
     NOT_SENT,
     CallError,
     CallTimeout,
-    NotAllowed,
     Unreachable,
 )
 
 from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import Identity, View
+from ..flow.slices import UPDATE, Job
 from ..routing.locations import Locations
 from .class_fetch import ClassFetcher
 from .decisions import (
     Answer,
     Begin,
-    Claimed,
     Effect,
-    Gone,
-    Located,
-    Moved,
-    Noted,
     Place,
-    Reply,
     Stopping,
-    Unplaced,
 )
 from .host_choice import HostChoice
 from .leader import Leader
-from .messages import Message, Put, Rows, from_wire, to_wire
-from .replicas import Send
-from .rows import Notes, Row, RowId, notes_from_wire, partition_of_path, row_from_wire
-from .starting import RETRY, Starts
+from .messages import Forget, Message, Put, PutAck, Rows, from_wire, reads_batches, to_wire
+from .replicas import BATCH, Send
+from .requests import Requests
+from .rows import Notes, Row, RowId, partition_of_path
+from .serving import Server
+from .starting import Starts
+from .work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
 
-REQUEST_TIMEOUT = 10.0
-"""Seconds that a request may wait at the leader before the caller has to repeat it."""
-
 GRACE = 0.1
 """Extra seconds that a timed-out spawn spends finding out which node is holding it up."""
-
-MOVED_DELAY = 0.02
-"""Seconds until a request is retried after the reply `Moved`."""
 
 DIALS_AFTER = 0.05
 """Seconds before a new member starts to connect to the others, which are still busy with the new view."""
@@ -87,9 +77,10 @@ class Registry:
         self._host = host
         self._system = system
         self._leader = Leader(host.node_id)
-        self._tokens = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[Reply]] = {}
-        self._outbox: dict[str, list[Message]] = {}
+        self._fences = 0
+        self._inbox = WorkQueue(host)
+        self._outbox: dict[str, deque[Iterator[Message]]] = {}
+        """The unsent replication messages by member, each as an iterator over its parts."""
         self._flush_scheduled = False
         self._connect_at: dict[str, float] = {}
         """The earliest time at which a replication message may open a connection, by member."""
@@ -100,13 +91,9 @@ class Registry:
         self._classes = ClassFetcher(host, system)
         self.hosts = HostChoice(host, system, self._leader, self._execute, self.locate)
         self.starts = Starts(host, system, self._leader, self._execute, self._classes)
+        self._server = Server(host, system, self._leader, self._execute, self._classes, self.hosts)
+        self._requests = Requests(host, system, self._leader.replicas, self._server)
         system.verbs["register"] = self._on_messages
-        system.verbs["claim"] = self._on_claim
-        system.verbs["where"] = self._on_where
-        system.verbs["row_awaits"] = self._on_awaits
-        system.verbs["row_ended"] = self._on_ended
-        system.verbs["row_released"] = self._on_released
-        system.verbs["row_noted"] = self._on_noted
 
     # ---- views -----------------------------------------------------------------------------------
 
@@ -172,6 +159,7 @@ class Registry:
 
     def fenced(self) -> None:
         """Drop all rows because this node's incarnation has ended. Other members take them over."""
+        self._fences += 1
         self._execute(self._leader.clear())
 
     @property
@@ -194,7 +182,8 @@ class Registry:
         return {"register_rows": rows, "restarts_elsewhere": self._leader.restarts}
 
     def stop(self) -> None:
-        """Cancel the timers."""
+        """Cancel the timers, and fail the pending requests."""
+        self._requests.stop()
         for timer in (self._timer, self._connect_timer):
             if timer is not None:
                 timer.cancel()
@@ -204,14 +193,12 @@ class Registry:
     def _execute(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             match effect:
+                case Answer():
+                    self._server.answer(effect.token, effect.reply)
                 case Send(to, message):
-                    self._outbox.setdefault(to, []).append(message)
-                case Answer(token, reply):
-                    answer = self._answers.pop(token, None)
-                    if answer is not None and not answer.done():
-                        answer.set_result(reply)
+                    self._outbox.setdefault(to, deque()).append(self._parts(message, to))
                 case Place(row, is_new):
-                    self._host.background(self.hosts.place(row, is_new))
+                    self.hosts.place(row, is_new)
                 case Begin():
                     self._host.background(self.starts.send(effect))
                 case Stopping(row):
@@ -227,6 +214,8 @@ class Registry:
         self._execute(self._leader.flush())
         self._flush_scheduled = False
         self._send_outbox(monotonic())
+        if self._leader.has_work:
+            self._execute(())
         deadline = self._leader.next_deadline()
         if self._timer is not None:
             if deadline == self._deadline:
@@ -236,16 +225,43 @@ class Registry:
         delay = max(deadline - monotonic(), 0.01)
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
-    def _send_outbox(self, now: float) -> None:
-        messages, self._outbox = self._outbox, {}
-        for node, batch in messages.items():
-            if now < self._connect_at.get(node, 0.0) and not self._system.peers.is_up(node):
-                self._outbox[node] = batch
+    def _parts(self, message: Message, node: str) -> Iterator[Message]:
+        if not (isinstance(message, Rows) and reads_batches(self._host.kinds.members, node)):
+            yield message
+            return
+        for part in message.parts(BATCH):
+            if part.view != self._host.view_number:
+                return
+            yield part
+
+    def _send_some(self, node: str) -> None:
+        """Send a member its next messages, with about one batch of rows in all."""
+        queue, as_table = self._outbox[node], reads_batches(self._host.kinds.members, node)
+        messages: list[Any] = []
+        size = 0
+        while queue and size <= BATCH:
+            if (message := next(queue[0], None)) is None:
+                queue.popleft()
             else:
-                self._system.post(node, "register", self._host.node_id, [to_wire(message) for message in batch])
+                messages.append(to_wire(message, as_table))
+                size += _size(message)
+        if messages:
+            self._system.post(node, "register", self._host.node_id, messages)
+        if queue:
+            self._execute(())
+        else:
+            del self._outbox[node]
+
+    def _send_outbox(self, now: float) -> None:
+        waits: list[float] = []
+        for node in list(self._outbox):
+            if now < self._connect_at.get(node, 0.0) and not self._system.peers.is_up(node):
+                waits.append(self._connect_at[node])
+            else:
+                self._send_some(node)
         if self._connect_timer is not None:
             self._connect_timer.cancel()
-        due = min((self._connect_at[node] for node in self._outbox), default=None)
+        due = min(waits, default=None)
         self._connect_timer = None if due is None else self._host.loop.call_later(due - now, self._execute, ())
 
     def _tick(self) -> None:
@@ -253,28 +269,32 @@ class Registry:
         self._execute(self._leader.tick(monotonic()))
 
     async def _on_messages(self, sender: str, messages: list[Any]) -> None:
-        now = monotonic()
+        self._inbox.add(self._receive(sender, messages, self._fences))
+
+    def _receive(self, sender: str, messages: list[Any], fences: int) -> Job:
         for parts in messages:
+            if fences != self._fences:
+                return  # they were meant for an earlier incarnation
             message = from_wire(parts)
             if isinstance(message, Put | Rows):
                 self._classes.prefetch(message.rows, sender)
-            self._execute(self._leader.receive(message, sender, now))
+            self._execute(self._leader.receive(message, sender, monotonic()))
+            yield UPDATE * _size(message)
 
     # ---- outgoing requests -----------------------------------------------------------------------
 
-    async def claim(self, requested: Row, *, is_held: bool) -> tuple[Row, bool]:
-        """Create an actor or find the existing one of that name; return its row and whether it is new.
+    async def claim(self, requested: Row, *, is_held: bool) -> tuple[Identity | None, bool]:
+        """Create an actor or find the existing one of that name; return its host, if any, and whether it is new.
 
         Raises:
             Unreachable: If no node can start the actor.
             CallTimeout: If a member did not reply within the ask timeout. The actor may still start later. Spawning a
                 named actor again then finds it; an unnamed actor is stopped.
         """
-        what = display(requested.type_name, (SPAWNED, requested.path))
         try:
-            async with asyncio.timeout(self._system.timeout):
-                reply = await self._ask(requested.id, "claim", self._host.node_id, requested.to_wire(), is_held)
+            reply = await self._requests.ask("claim", requested.id, [requested, is_held], self._system.timeout)
         except TimeoutError:
+            what = display(requested.type_name, (SPAWNED, requested.path))
             if not requested.is_named:
                 self._host.background(self._end_unwanted(requested.id))
             nodes, part = await self._awaited(requested.id)
@@ -292,11 +312,12 @@ class Registry:
                 node=nodes[0] if nodes else None,
             ) from None
         if reply[0] == "unplaced":
+            what = display(requested.type_name, (SPAWNED, requested.path))
             raise Unreachable(f"{what} cannot be started: {reply[1]}", certainty=NOT_SENT, actor=what)
-        row = row_from_wire(reply[1])
-        if row.host is not None:
-            self._learn(row.id, row.host)
-        return row, reply[2]
+        host = (reply[2], reply[3]) if len(reply) > 2 else None
+        if host is not None:
+            self._learn(requested.id, host)
+        return host, reply[1]
 
     async def _awaited(self, row_id: RowId) -> tuple[list[str], str]:
         """Return the nodes that a row is waiting for, and their role. Name the leader if it does not reply in time."""
@@ -323,7 +344,7 @@ class Registry:
         With `or_end`, an actor that is waiting for a host is ended permanently.
         """
         row_id = name, str(key[1])
-        reply = await self._ask(row_id, "where", [*row_id], or_end)
+        reply = await self._requests.ask("where", row_id, [[*row_id], or_end])
         if reply[0] == "gone":
             return None, reply[1]
         host = reply[1], reply[2]
@@ -358,13 +379,13 @@ class Registry:
     async def ended(self, row_id: RowId, host: Identity, reason: str) -> None:
         """Report the permanent end of a local actor, and wait until all replicas have it."""
         if self._may_update(row_id):
-            await self._ask(row_id, "row_ended", [*row_id], [*host], reason)
+            await self._requests.ask("row_ended", row_id, [[*row_id], [*host], reason])
 
     async def released(self, row_id: RowId, host: Identity) -> None:
         """Hand over an actor that this leaving node has stopped, and wait until it is on its new host."""
         if not self._may_update(row_id):
             return
-        reply = await self._ask(row_id, "row_released", [*row_id], [*host])
+        reply = await self._requests.ask("row_released", row_id, [[*row_id], [*host]])
         if reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
@@ -372,7 +393,7 @@ class Registry:
         """Store a local actor's notes in its row. Return False if `host` may no longer write them."""
         if not self._may_update(row_id):
             return False
-        reply = await self._ask(row_id, "row_noted", [*row_id], [*host], notes.to_wire())
+        reply = await self._requests.ask("row_noted", row_id, [[*row_id], [*host], notes.to_wire()])
         return bool(reply[0] == "noted")
 
     def _may_update(self, row_id: RowId) -> bool:
@@ -382,89 +403,7 @@ class Registry:
     def _learn(self, row_id: RowId, host: Identity) -> None:
         self.locations.learn(row_id[0], (SPAWNED, row_id[1]), host)
 
-    async def _ask(self, row_id: RowId, verb: str, *args: Any) -> list[Any]:
-        """Send a request to the leader of a row, and retry until a leader replies."""
-        partition = partition_of_path(row_id[1])
-        while True:
-            replicas = self._leader.replicas
-            if replicas.view is None:  # between two incarnations of this node
-                await self._host.wait_for_view(RETRY)
-                continue
-            leader = replicas.holders(partition)[0]
-            try:
-                reply = await self._system.call(leader, verb, *args)
-            except NotAllowed as error:
-                what = display(row_id[0], (SPAWNED, row_id[1]))
-                why = f"cannot look up {what} in the registry: {error}"
-                raise Unreachable(why, certainty=NOT_SENT, actor=what, node=leader) from None
-            except CallError as error:
-                self._host.log.debug("a registry leader did not answer", peer=leader, verb=verb, error=str(error))
-                await self._host.wait_for_view(RETRY)
-                continue
-            if reply is not None:
-                return reply  # type: ignore[no-any-return]
-            await self._host.wait_for_view(MOVED_DELAY)
 
-    # ---- incoming requests -----------------------------------------------------------------------
-
-    async def _on_claim(self, sender: str, requested: list[Any], is_held: bool) -> list[Any] | None:
-        row = row_from_wire(requested)
-        await self._classes.ensure(row.type_name, sender)
-        token = next(self._tokens)
-        return await self._answered(token, row.id, self._leader.claim(token, row, monotonic(), is_held=is_held))
-
-    async def _on_where(self, row_id: list[str], or_end: bool) -> list[Any] | None:
-        token = next(self._tokens)
-        found = self._leader.where(token, (row_id[0], row_id[1]), monotonic(), or_end=or_end)
-        return await self._answered(token, (row_id[0], row_id[1]), found)
-
-    async def _on_awaits(self, row_id: list[str]) -> list[Any]:
-        nodes, part = self._leader.awaited((row_id[0], row_id[1]))
-        return [[*nodes], part]
-
-    async def _on_ended(self, row_id: list[str], host: list[Any], reason: str) -> list[Any] | None:
-        token = next(self._tokens)
-        actor_id = row_id[0], row_id[1]
-        return await self._answered(
-            token, actor_id, self._leader.ended(token, actor_id, (host[0], host[1]), reason, monotonic())
-        )
-
-    async def _on_released(self, row_id: list[str], host: list[Any]) -> list[Any] | None:
-        token = next(self._tokens)
-        actor_id = row_id[0], row_id[1]
-        return await self._answered(
-            token, actor_id, self._leader.released(token, actor_id, (host[0], host[1]), monotonic())
-        )
-
-    async def _on_noted(self, row_id: list[str], host: list[Any], notes: list[Any] | None) -> list[Any] | None:
-        token = next(self._tokens)
-        actor_id, run = (row_id[0], row_id[1]), (host[0], host[1])
-        noted = self._leader.noted(token, actor_id, run, notes_from_wire(notes), monotonic())
-        return await self._answered(token, actor_id, noted)
-
-    async def _answered(self, token: int, row_id: RowId, effects: list[Effect]) -> list[Any] | None:
-        """Execute a request's effects and return its reply as plain values; None if the caller has to retry."""
-        answer: asyncio.Future[Reply] = self._host.loop.create_future()
-        self._answers[token] = answer
-        self._execute(effects)
-        try:
-            async with asyncio.timeout(REQUEST_TIMEOUT):
-                reply = await answer
-        except TimeoutError:
-            self._leader.give_up(token, row_id)
-            return None
-        finally:
-            self._answers.pop(token, None)
-        match reply:
-            case Claimed(row, is_new):
-                return ["claimed", row.to_wire(), is_new]
-            case Located(host):
-                return ["located", *host]
-            case Gone(reason):
-                return ["gone", reason]
-            case Unplaced(why):
-                return ["unplaced", why]
-            case Noted():
-                return ["noted"]
-            case Moved():
-                return None
+def _size(message: Message) -> int:
+    """Return the work that a message causes, in rows."""
+    return 2 + (len(message.rows) if isinstance(message, Rows | Put | PutAck | Forget) else 0)

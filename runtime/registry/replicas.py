@@ -29,6 +29,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import field
+from itertools import islice
 
 from ringcast.values import dataclass
 
@@ -45,8 +46,8 @@ REPLICAS = 3
 REPEAT = 0.5
 """Seconds until an unanswered message is resent."""
 
-BATCH = 200
-"""The most rows in one message. The limit does not apply to the transfer of a whole partition."""
+BATCH = 100
+"""The most rows in one message. Only a node of release 0.1 gets a whole partition at once."""
 
 EARLY_MAX = 10_000
 """The most messages buffered per sender for views that this member has not installed yet."""
@@ -87,13 +88,13 @@ class Replica:
     Attributes:
         complete_in: The number of the last view in which it was synced with the leader; -1 if never.
         rows: The rows by id.
-        children: The ids of each supervisor's children, in creation order.
+        children: The rows of each supervisor's children, in creation order.
         digest: The XOR of the rows' digests.
     """
 
     complete_in: int = -1
     rows: dict[RowId, Row] = field(default_factory=dict[RowId, Row])
-    children: dict[RowId, dict[RowId, None]] = field(default_factory=dict[RowId, dict[RowId, None]])
+    children: dict[RowId, dict[RowId, Row]] = field(default_factory=dict[RowId, dict[RowId, Row]])
     digest: int = 0
 
     def put(self, row: Row) -> None:
@@ -101,12 +102,12 @@ class Replica:
         old = self.rows.get(row.id)
         if old is not None and old.parent_id == row.parent_id:
             self.digest ^= old.digest
-        else:
+        elif old is not None:
             self.drop(row.id)
         self.rows[row.id] = row
         self.digest ^= row.digest
         if (parent := row.parent_id) is not None:
-            self.children.setdefault(parent, {})[row.id] = None
+            self.children.setdefault(parent, {})[row.id] = row
 
     def drop(self, row_id: RowId) -> None:
         """Delete a row if it exists."""
@@ -130,6 +131,8 @@ class _Lead:
     fetching: str | None = None
     is_settled: bool = False
     out_of_sync: set[str] = field(default_factory=set[str])
+    withheld: dict[RowId, None] = field(default_factory=dict[RowId, None])
+    """The rows that were written while a follower was out of sync."""
 
 
 class Replicas:
@@ -152,7 +155,11 @@ class Replicas:
         self._unacked_offers: set[str] = set()
         self._early: dict[str, deque[Message]] = {}
         self._pending: dict[str, dict[RowId, Version]] = {}
-        self._unsent: dict[str, dict[RowId, None]] = {}
+        self._unsent: dict[str, deque[RowId]] = {}
+        self._arriving: dict[str, tuple[int, Replica]] = {}
+        """By sender: the sequence number of `Rows` that arrive in parts, and the rows so far."""
+        self._discarded: list[Replica] = []
+        """Replicas that `flush` empties bit by bit, because freeing many rows takes long."""
         self._forgotten: dict[str, list[tuple[RowId, Version]]] = {}
         self._seq = 0
         self._last_seq: dict[str, int] = {}
@@ -217,7 +224,9 @@ class Replicas:
         self._offered_by = set()
         self._unacked_offers = set(self._others)
         self._pending = {node: {} for node in self._others}
-        self._unsent = {node: {} for node in self._others}
+        self._unsent = {node: deque() for node in self._others}
+        self._discarded += [replica for _, replica in self._arriving.values()]
+        self._arriving = {}
         self._forgotten = {node: [] for node in self._others}
         self._seq = 0
         self._last_seq = {}
@@ -349,10 +358,9 @@ class Replicas:
                 self._unacked_offers.discard(sender)
                 return []
             case Safe(_, partitions):
-                gone = {partition for partition in partitions if self._me not in self.holders(partition)}
-                self.partitions = {
-                    partition: replica for partition, replica in self.partitions.items() if partition not in gone
-                }
+                for partition in partitions:
+                    if self._me not in self.holders(partition):
+                        self._discard(partition)
                 return []
             case Digests():
                 return self._compare(message, sender)
@@ -372,6 +380,10 @@ class Replicas:
                     if row is not None and row.ended is not None and row.version == version:
                         self.partitions[row.partition].drop(row.id)
                 return []
+
+    def _discard(self, partition: int) -> None:
+        if partition in self.partitions:
+            self._discarded.append(self.partitions.pop(partition))
 
     def _offered(self, message: Offer, sender: str) -> list[ReplicaEffect]:
         self._offered_by.add(sender)
@@ -419,10 +431,19 @@ class Replicas:
         is_theirs = replica is not None and replica.complete_in < message.view and self.holders(partition)[0] == sender
         if not (is_mine or is_theirs) or message.seq <= self._last_seq.get(sender, 0):
             return []
-        self._last_seq[sender] = message.seq
-        replica = self.partitions[partition] = Replica()
+        if not message.before:
+            self._arriving[sender] = message.seq, Replica()
+        seq, replica = self._arriving.get(sender, (0, None))
+        if replica is None or (seq, len(replica.rows)) != (message.seq, message.before):
+            return []  # a part is missing, so the partition is going to be fetched again
         for row in message.rows:
             replica.put(row)
+        if message.after:
+            return []
+        del self._arriving[sender]
+        self._last_seq[sender] = message.seq
+        self._discard(partition)
+        self.partitions[partition] = replica
         if lead is not None:
             lead.fetching = None
             return self._begin([partition])
@@ -432,15 +453,14 @@ class Replicas:
     def _on_in_sync(self, partitions: Iterable[int], sender: str) -> list[ReplicaEffect]:
         """Record that a follower is in sync, and queue the pending writes for it."""
         safe: dict[str, list[int]] = {}
-        pending = self._pending[sender]
         for partition in partitions:
             lead = self._leads.get(partition)
             if lead is not None and sender in lead.out_of_sync:
                 lead.out_of_sync.discard(sender)
                 self._note_safe(partition, safe)
-                self._unsent[sender].update(
-                    (row_id, None) for row_id in self.partitions[partition].rows if row_id in pending
-                )
+                self._unsent[sender].extend(lead.withheld)
+                if not lead.out_of_sync:
+                    lead.withheld.clear()
         assert self.view is not None, "messages are handled only with a view"
         return [Send(node, Safe(self.view.number, tuple(found))) for node, found in sorted(safe.items())]
 
@@ -449,13 +469,16 @@ class Replicas:
     def write(self, row: Row) -> list[ReplicaEffect]:
         """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it."""
         partition = row.partition
-        assert self.is_settled(partition), "only the leader of a settled partition writes"
+        lead = self._leads[partition]
+        assert lead.is_settled, "only the leader of a settled partition writes"
         self.partitions[partition].put(row)
         others = self._followers(partition)
         for node in others:
             self._pending[node][row.id] = row.version
-            if node not in self._leads[partition].out_of_sync:
-                self._unsent[node][row.id] = None
+            if node in lead.out_of_sync:
+                lead.withheld[row.id] = None
+            else:
+                self._unsent[node].append(row.id)
         return [] if others else [Committed(row.id, row.version)]
 
     def forget(self, row: Row) -> None:
@@ -464,20 +487,34 @@ class Replicas:
         for node in self._followers(row.partition):
             self._forgotten[node].append((row.id, row.version))
 
+    @property
+    def has_work(self) -> bool:
+        """Whether `flush` has more to do."""
+        return bool(self._discarded) or any(self._unsent.values())
+
+    def _free_some(self) -> None:
+        replica = self._discarded[-1]
+        for row_id in list(islice(reversed(replica.rows), BATCH)):
+            replica.drop(row_id)
+        if not replica.rows:
+            self._discarded.pop()
+
     def flush(self) -> list[ReplicaEffect]:
-        """Return the messages for the writes and deletions since the last flush."""
+        """Return the messages for the deletions since the last flush, and one batch of writes for each member."""
         if self.view is None:
             return []
+        if self._discarded:
+            self._free_some()
         number = self.view.number
         effects: list[ReplicaEffect] = []
         for node in self._others:
             unsent = self._unsent[node]
             if unsent:
-                self._unsent[node] = {}
-                rows = [row for row_id in unsent if (row := self.row(row_id)) is not None]
-                for start in range(0, len(rows), BATCH):
+                batch = dict.fromkeys([unsent.popleft() for _ in range(min(len(unsent), BATCH))])
+                found = [self.row(row_id) for row_id in batch if row_id in self._pending[node]]
+                if rows := [row for row in found if row and node not in self._leads[row.partition].out_of_sync]:
                     self._seq += 1
-                    effects.append(Send(node, Put(number, self._seq, tuple(rows[start : start + BATCH]))))
+                    effects.append(Send(node, Put(number, self._seq, tuple(rows))))
             if self._forgotten[node]:
                 effects.append(Send(node, Forget(number, tuple(self._forgotten[node]))))
                 self._forgotten[node] = []
@@ -514,7 +551,10 @@ class Replicas:
         for row_id in row_ids:
             row = self.row(row_id)
             assert row is not None, "a row is not deleted before it is committed"
-            if not any(row_id in others for others in self._pending.values()):
+            for node in self.holders(row.partition):
+                if row_id in self._pending.get(node, ()):
+                    break
+            else:
                 effects.append(Committed(row_id, row.version))
         return effects
 
@@ -541,9 +581,7 @@ class Replicas:
             if out_of_sync:
                 digests = {partition: self.partitions[partition].digest for partition in out_of_sync}
                 effects.append(Send(node, Digests(number, digests)))
-            for row_id in self._pending[node]:
-                if node not in self._leads[partition_of_path(row_id[1])].out_of_sync:
-                    self._unsent[node][row_id] = None
+            self._unsent[node] = deque(self._pending[node])
         return [*effects, *self.flush()]
 
     def next_deadline(self) -> float:

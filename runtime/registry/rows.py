@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from dataclasses import field
 from functools import lru_cache
 from typing import Any
 
@@ -19,8 +20,6 @@ from ...actors.spawned import is_spawned
 from ...actors.supervision import Restart
 from ...discovery.member import Identity
 from ...discovery.partitions.ring import key_hash, partition_of
-
-__all__ = ["Notes", "Row", "RowId", "Version", "notes_from_wire", "partition_of_path", "row_from_wire"]
 
 RowId = tuple[str, str]
 """The class's name on the wire, and the actor's path."""
@@ -51,9 +50,9 @@ class Notes:
 NONE = Notes()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Row:
-    """The registry's record of one spawned actor.
+    """The registry's record of one spawned actor. Never modified; it is not frozen only because that is slow.
 
     Attributes:
         id: The actor's class name and path.
@@ -67,6 +66,7 @@ class Row:
         version: Increases with each change.
         ended: The reason why the actor ended permanently, or None.
         notes: Supervision state that moves with the actor.
+        partition: The partition that stores the row.
     """
 
     id: RowId
@@ -80,6 +80,16 @@ class Row:
     version: Version
     ended: str | None = None
     notes: Notes = NONE
+    partition: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        """Derive the partition."""
+        self.partition = partition_of_path(self.id[1])
+
+    def updated(self, host: Identity | None, version: Version, ended: str | None) -> Row:
+        """Return another version of this row."""
+        fixed = self.id, self.spec, self.restart, self.parent, self.is_named, self.is_local, self.claim
+        return Row(*fixed, host, version, ended, self.notes)
 
     @property
     def type_name(self) -> str:
@@ -90,11 +100,6 @@ class Row:
     def path(self) -> str:
         """The actor's path in its supervision tree."""
         return self.id[1]
-
-    @property
-    def partition(self) -> int:
-        """The partition that stores this row."""
-        return partition_of_path(self.id[1])
 
     @property
     def parent_id(self) -> RowId | None:
@@ -108,7 +113,8 @@ class Row:
         """A 64-bit hash of the id and version; 0 for an ended actor."""
         if self.ended is not None:
             return 0
-        text = repr((self.id, self.version)).encode("utf-8", "surrogatepass")
+        (name, path), (view, count) = self.id, self.version
+        text = f"(({name!r}, {path!r}), ({view}, {count}))".encode("utf-8", "surrogatepass")
         return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
 
     def to_wire(self) -> list[Any]:
@@ -139,6 +145,38 @@ def row_from_wire(parts: Sequence[Any]) -> Row:
     )
 
 
+def rows_to_wire(rows: Sequence[Row], as_table: bool) -> Any:
+    """Encode rows as a list, which release 0.1 reads, or as a table, which has the fields that siblings share once."""
+    if not as_table:
+        return [row.to_wire() for row in rows]
+    numbers: dict[object, int] = {}
+    shared: list[Any] = []
+    cells: list[Any] = []
+    specs: list[bytes] = []
+    for row in rows:
+        name, path = row.id
+        key = name, id(row.restart), row.parent, row.is_named, row.is_local, row.host, row.ended, id(row.notes)
+        number = numbers.setdefault(key, len(shared))
+        if number == len(shared):
+            shared.append([name, "", b"", *row.to_wire()[3:]])
+        cells += number, path, row.claim, *row.version
+        specs.append(row.spec)
+    return {"shared": shared, "cells": cells, "specs": specs}
+
+
+def rows_from_wire(parts: Any) -> list[Row]:
+    """Decode either form of `rows_to_wire`."""
+    if "shared" not in parts:
+        return [row_from_wire(row) for row in parts]
+    shared, cells = [row_from_wire(row) for row in parts["shared"]], iter(parts["cells"])
+    rows: list[Row] = []
+    for spec, number, path, claim, view, count in zip(parts["specs"], cells, cells, cells, cells, cells, strict=True):
+        like = shared[number]
+        fixed = (like.id[0], path), spec, like.restart, like.parent, like.is_named, like.is_local, claim
+        rows.append(Row(*fixed, like.host, (view, count), like.ended, like.notes))
+    return rows
+
+
 def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
     """Decode notes from plain values."""
     if parts is None:
@@ -147,6 +185,7 @@ def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
     return Notes(tuple(removed), tuple((name, key, hint) for name, key, hint in watching))
 
 
+@lru_cache(maxsize=1 << 10)
 def partition_of_path(path: str) -> int:
     """Return the partition that stores the supervision tree of the actor at `path`."""
     return _partition_of_tree(path.removeprefix("/").partition("/")[0])

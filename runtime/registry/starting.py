@@ -6,7 +6,9 @@ The host limits the rate of restarts, so a restarted actor's messages do not wai
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
@@ -14,10 +16,12 @@ from ringcast.errors import (
     NOT_SENT,
     CallError,
     CodecError,
+    NodeStopped,
     RingcastError,
 )
 
 from ...actors.ref import SPAWNED
+from ..flow.slices import TASKS_PER_SLICE
 from .class_fetch import ClassFetcher
 from .decisions import (
     LEAVES,
@@ -25,7 +29,9 @@ from .decisions import (
     Effect,
 )
 from .leader import Leader
-from .rows import Row, row_from_wire
+from .messages import reads_batches
+from .replicas import BATCH
+from .rows import Row, RowId, rows_from_wire, rows_to_wire
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -35,7 +41,9 @@ RETRY = 0.5
 """Seconds until an unanswered request is retried. A new view ends the wait early."""
 
 STARTS = 200
-"""The most actors that a node restarts in `STARTS_EVERY` seconds."""
+"""The most actors that a node restarts in the first `STARTS_EVERY` seconds of a burst."""
+STARTS_MAX = 3200
+"""The limit doubles up to this number while the event loop keeps up."""
 STARTS_EVERY = 0.1
 LAG = 0.05
 """Seconds of event loop lag above which the restart rate is halved."""
@@ -46,7 +54,7 @@ STARTS_MIN = 50
 class Starter(Protocol):
     """Starts and stops spawned actors on this node, as the registry orders."""
 
-    async def begin(self, row: Row, children: Sequence[Row], *, is_held: bool) -> None:
+    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader."""
         ...
 
@@ -80,15 +88,22 @@ class Starts:
 
     async def send(self, order: Begin) -> None:
         """Tell a host to start actors, and report the results to the leader."""
-        rows = [row.to_wire() for row in order.rows]
-        children = [[*row_id, [child.to_wire() for child in group]] for row_id, group in order.children.items()]
-        held = [[*row_id] for row_id in sorted(order.held)]
         view = self._leader.replicas.view
         number = 0 if view is None else view.number
+        as_table = reads_batches(self._host.kinds.members, order.host[0])
+        is_local = order.host[0] == self._host.node_id
         try:
-            outcomes = await self._system.call(
-                order.host[0], "begin", self._host.node_id, number, rows, children, held, order.is_restart
-            )
+            if is_local:
+                outcomes = await self._begin(
+                    order.host[0], number, order.rows, order.children, order.held, order.is_restart
+                )
+            else:
+                rows = rows_to_wire(order.rows, as_table)
+                children = [[*row_id, await self._encode(group, as_table)] for row_id, group in order.children.items()]
+                held = [[*row_id] for row_id in sorted(order.held)]
+                outcomes = await self._system.call(
+                    order.host[0], "begin", self._host.node_id, number, rows, children, held, order.is_restart
+                )
         except CallError as error:
             self._host.log.debug("a request to start actors failed", peer=order.host[0], error=str(error))
             await self._host.wait_for_view(RETRY)
@@ -98,30 +113,63 @@ class Starts:
         done = {(name, path): why for name, path, why in outcomes}
         self._execute(self._leader.begun(order.host, done, monotonic()))
 
+    async def _encode(self, children: Iterator[Row], as_table: bool) -> Any:
+        """Encode an actor's children. Tables are packed one batch at a time, so that no loop iteration handles all."""
+        brief = (replace(child, spec=b"", claim="") for child in children)
+        if not as_table:
+            return rows_to_wire(list(brief), as_table)
+        packed, offsets = bytearray(), [0]
+        while batch := list(islice(brief, BATCH)):
+            packed += self._host.codec.pack(rows_to_wire(batch, as_table))
+            offsets.append(len(packed))
+            await asyncio.sleep(0)
+        return {"packed": packed, "offsets": offsets}
+
+    def _decode(self, children: Any) -> Iterator[Row]:
+        if "packed" not in children:
+            yield from rows_from_wire(children)
+            return
+        for start, end in pairwise(children["offsets"]):
+            yield from rows_from_wire(self._host.codec.unpack(bytes(children["packed"][start:end])))
+
     async def _on_begin(
-        self, sender: str, view: int, rows: list[Any], children: list[Any], held: list[Any], is_restart: bool
+        self, sender: str, view: int, rows: Any, children: list[Any], held: list[Any], is_restart: bool
+    ) -> list[list[Any]]:
+        by_parent = {(name, path): self._decode(group) for name, path, group in children}
+        down = {(name, path) for name, path in held}
+        return await self._begin(sender, view, rows_from_wire(rows), by_parent, down, is_restart)
+
+    async def _begin(
+        self,
+        sender: str,
+        view: int,
+        rows: Sequence[Row],
+        children: Mapping[RowId, Iterator[Row]],
+        held: Container[RowId],
+        is_restart: bool,
     ) -> list[list[Any]]:
         """Start actors for their leader. Return each row id with None, or with the reason for its failure."""
         known = self._leader.replicas.view
         if known is None or view < known.number:
             raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
-        children_by_parent = {(name, path): [row_from_wire(child) for child in group] for name, path, group in children}
-        down = {(name, path) for name, path in held}
+        for name in sorted({row.id[0] for row in rows}):
+            await self._classes.ensure(name, sender)
         outcomes: list[list[Any]] = []
-        for parts in rows:
-            row = row_from_wire(parts)
-            if is_restart:
+        for count, row in enumerate(rows, 1):
+            name, path = row.id
+            cells = self._host.kinds.named(name).cells
+            if count % TASKS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+            if is_restart and (SPAWNED, path) not in cells:
                 await self._throttle()
-            await self._classes.ensure(row.type_name, sender)
-            cells = self._host.kinds.named(row.type_name).cells
             # A leaving node confirms the actors that it already has, and hands them over when it stops them.
-            why = None if not self._host.is_leaving or (SPAWNED, row.path) in cells else LEAVES
+            why = None if not self._host.is_leaving or (SPAWNED, path) in cells else LEAVES
             if why is None:
                 try:
-                    await self.starter.begin(row, children_by_parent.get(row.id, []), is_held=row.id in down)
+                    await self.starter.begin(row, children.get(row.id), is_held=row.id in held)
                 except (RingcastError, CodecError) as error:
-                    why = str(error)
-            outcomes.append([*row.id, why])
+                    why = LEAVES if isinstance(error, NodeStopped) else str(error)
+            outcomes.append([name, path, why])
         return outcomes
 
     async def _throttle(self) -> None:
@@ -130,6 +178,8 @@ class Starts:
             now = monotonic()
             since, count = self._window
             if now - since >= STARTS_EVERY:
+                if now - since >= 2 * STARTS_EVERY:  # a new burst, or a blocked loop
+                    self._limit = min(self._limit, STARTS)
                 self._window = now, 1
                 return
             if count < self._limit:
@@ -138,5 +188,5 @@ class Starts:
             pause = since + STARTS_EVERY - now
             await asyncio.sleep(pause)
             late = monotonic() - now - pause
-            self._limit = max(self._limit // 2, STARTS_MIN) if late > LAG else min(self._limit * 2, STARTS)
+            self._limit = max(self._limit // 2, STARTS_MIN) if late > LAG else min(self._limit * 2, STARTS_MAX)
             self._window = monotonic(), 1

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+import os
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -30,7 +30,7 @@ from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
 from ..registry.host_choice import placement_to_wire
-from ..registry.rows import Row, RowId
+from ..registry.rows import NONE, Row, RowId
 from ..routing.node_calls import NodeCalls
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
@@ -72,6 +72,7 @@ class Spawner:
         self._ended: dict[RowId, str] = {}
         """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
+        self._last_parent: ActorRef | None = None
         self._host_waits: dict[asyncio.Timeout, float] = {}
         """The timeout and grace of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
         system.verbs["renew"] = self._on_renew
@@ -248,7 +249,7 @@ class Spawner:
             None if parent_ref is None else (parent_ref._type_name, parent_ref._key),
             is_named,
             is_local,
-            uuid.uuid4().hex,
+            os.urandom(16).hex(),
             me if is_local else None,
             (0, 0),
         )
@@ -256,8 +257,7 @@ class Spawner:
             self._local_arguments[row.claim] = args, kwargs
         try:
             while True:
-                found, is_new = await self._wait_for_host(ref, self._registry.claim(row, is_held=is_held))
-                where = found.host
+                where, is_new = await self._wait_for_host(ref, self._registry.claim(row, is_held=is_held))
                 if where is None or is_new or await self._is_there(where[0], kind, ref._key):
                     return None if where is None else where[0], is_new
                 await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has ended
@@ -383,15 +383,21 @@ class Spawner:
 
     # ---- on the actor's node ---------------------------------------------------------------------
 
-    async def begin(self, row: Row, children: Sequence[Row], *, is_held: bool) -> None:
+    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader.
 
         Raises:
             CodecError: If this node cannot decode the arguments.
             Unreachable: If this node does not host the class.
+            NodeStopped: If the incarnation that the row names has ended or is leaving.
         """
         kinds, key = self._host.kinds, (SPAWNED, row.path)
         kind = kinds.named(row.type_name)
+        inherited = None
+        known = spawn_state_of(kind.cells.get(key))
+        is_running = known is not None and known.row is not None and known.row.claim == row.claim
+        if children is not None and kind.is_here and not is_running:
+            inherited = await self._lifecycle.supervisors.restore_children(kind, key, children)
         while (cell := kind.cells.get(key)) is not None and (
             cell.spawn_state is None
             or (held := require_spawn_state(cell).row) is None
@@ -403,22 +409,28 @@ class Spawner:
             return
         if self._ended.get(row.id) == row.claim:
             return  # the actor has already ended, and that report is in flight
+        if self._host.is_leaving or not self._registry.has_view or row.host != self._registry.me:
+            raise NodeStopped(f"node {self._host.node_id} starts no more actors", certainty=NOT_SENT)
         args, kwargs = self._local_arguments.get(row.claim) or self._host.codec.unpack(
             self._host.codec.unpack(row.spec)[0]
         )
-        parent = None if row.parent is None else kinds.ref_by_name(*row.parent, None)
-        if parent is not None and is_spawned(parent._key):
-            parent = kinds.ref_by_name(parent._type_name, parent._key, self._host.node_id)
-        spawn_state = SpawnState(tuple(args), kwargs, row.restart, parent, is_down=is_held, row=row)
-        spawn_state.notes = row.notes
+        spawn_state = SpawnState(tuple(args), kwargs, row.restart, self._parent_of(row), is_down=is_held, row=row)
         cell = self._start(kind, key, spawn_state)
-        self._lifecycle.watchers.resume(cell)
-        for child in children:
-            if child.host is not None:
-                self._registry.locations.learn(child.type_name, (SPAWNED, child.path), child.host)
-        refs = [(kinds.ref_by_name(c.type_name, (SPAWNED, c.path), self._host.node_id), c.restart) for c in children]
-        if refs:
-            self._lifecycle.supervisors.restore_children(cell, refs)
+        cell.children = inherited or None
+        if row.notes is not NONE:
+            spawn_state.notes = row.notes
+            self._lifecycle.watchers.resume(cell)
+
+    def _parent_of(self, row: Row) -> ActorRef | None:
+        """Return the ref of a row's parent. Consecutive siblings share one."""
+        if row.parent is None:
+            return None
+        name, key = row.parent
+        ref = self._last_parent
+        if ref is None or ref._key != key or ref._type_name != name:
+            hint = self._host.node_id if is_spawned(key) else None
+            ref = self._last_parent = self._host.kinds.ref_by_name(name, key, hint)
+        return ref
 
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
         """Replace the constructor arguments of a kept child that is about to restart."""
@@ -547,4 +559,4 @@ async def _all_of(spawns: list[Coroutine[Any, Any, ActorRef]]) -> list[ActorRef]
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:
     """Return the key of a spawned actor, built from its parent's path and its own name."""
     above = spawned_path(None if parent is None else parent.me)
-    return SPAWNED, f"{above}/{name if name is not None else uuid.uuid4().hex[:12]}"
+    return SPAWNED, f"{above}/{name if name is not None else os.urandom(6).hex()}"

@@ -25,11 +25,11 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
-from ...actors.ref import ActorRef, child_name, is_spawned
-from ...actors.supervision import Restart, Strategy
+from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_path
+from ...actors.supervision import Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import RESTARTABLE_REASONS
-from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, Job
+from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from .child_side import ChildSide
 from .children import Children
 from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
@@ -38,6 +38,8 @@ from .spawn_state import children_of, require_spawn_state, spawn_state_of
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
+    from ..activation.kinds import Kind
+    from ..registry.rows import Row
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
@@ -325,12 +327,12 @@ class SupervisorSide:
     def ensure_children(self, parent: Cell) -> Children:
         """Return the `Children` of a local actor, creating it on first use."""
         if (children := children_of(parent)) is None:
-            children = parent.children = self._new_children(parent, declares=parent.kind.supervises)
+            children = parent.children = self._new_children(parent.kind, parent.me, declares=parent.kind.supervises)
         return children
 
-    def _new_children(self, parent: Cell, *, declares: bool) -> Children:
-        strategy = parent.kind.actor.options.supervision
-        return Children(strategy, self._rng, declares=declares, name_of=partial(child_name, parent.me))
+    def _new_children(self, kind: Kind, parent: ActorRef, *, declares: bool) -> Children:
+        name_of = partial(_name_after, f"{spawned_path(parent)}/")
+        return Children(kind.actor.options.supervision, self._rng, declares=declares, name_of=name_of)
 
     async def adopt_children(self, parent: Cell, children: Children) -> None:
         """Resume supervising the undeclared children that an actor found at its start."""
@@ -382,14 +384,24 @@ class SupervisorSide:
         if not is_kept:
             parent.children = None
 
-    def restore_children(self, parent: Cell, existing: Iterable[tuple[ActorRef, Restart]]) -> None:
-        """Restore the children of a supervisor that restarts here after its node left or was lost."""
-        children = parent.children = self._new_children(parent, declares=True)
-        for child, restart in existing:
-            is_up = self._lifecycle.spawner.is_elsewhere(child)
-            children.add(child, restart, is_up=is_up)
-            if not is_up:
-                children.moved(child)
+    async def restore_children(self, kind: Kind, key: Any, rows: Iterable[Row]) -> Children:
+        """Return the children of a supervisor that restarts here after its node left or was lost."""
+        kinds, here = self._host.kinds, self._host.node_id
+        children = self._new_children(kind, kinds.ref_by_name(kind.name, key, here), declares=True)
+
+        def restore() -> Job:
+            for row in rows:
+                child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), here)
+                if row.host is not None:
+                    self._registry.locations.learn(child._type_name, child._key, row.host)
+                is_up = self._lifecycle.spawner.is_elsewhere(child)
+                children.add(child, row.restart, is_up=is_up)
+                if not is_up:
+                    children.moved(child)
+                yield 2 * UPDATE
+
+        await run_to_end(restore())
+        return children
 
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor has a parent on this node that stops it in order."""
@@ -438,6 +450,10 @@ class SupervisorSide:
             host, reason = await self._registry.find(child._type_name, child._key)
         if host is None:
             self._handle_event(parent, children, child, "gone", reason or "lost")
+
+
+def _name_after(prefix: str, child: ActorRef) -> str:
+    return str(child._key[1]).removeprefix(prefix)
 
 
 def leave_out(parent: Cell, child: ActorRef) -> None:

@@ -1,0 +1,190 @@
+"""Sends requests about rows to their leaders, and repeats each until a leader replies.
+
+Requests of one loop iteration that have the same leader and verb travel as one call; `serving` is the other end.
+Nodes of release 0.1 get one call per request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
+
+from ...actors.ref import SPAWNED, display
+from ..flow.slices import TASK, Job
+from .messages import reads_batches
+from .replicas import Replicas
+from .rows import RowId, partition_of_path, row_from_wire, rows_to_wire
+from .serving import Server, WireReply
+from .starting import RETRY
+from .work_queue import WorkQueue
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..routing.node_calls import NodeCalls
+
+MOVED_DELAY = 0.02
+"""Seconds until a request is retried after the reply `Moved`."""
+
+REQUESTS_MAX = 100
+"""The most requests that are sent in one loop iteration."""
+
+SHARED_SPEC_MAX = 4096
+"""The most bytes of constructor arguments with which a claim shares a call."""
+
+Request = tuple[str, RowId, list[Any], asyncio.Future[list[Any]]]
+"""The verb, the row, the arguments, and the future for the reply."""
+
+
+class Requests:
+    """The pending registry requests of one node."""
+
+    def __init__(self, host: Host, system: NodeCalls, replicas: Replicas, server: Server) -> None:
+        """Install the handler for early replies. `server` takes the requests for rows that this node leads."""
+        self._host = host
+        self._system = system
+        self._replicas = replicas
+        self._server = server
+        self._unsent: deque[Request] = deque()
+        self._in_flight: dict[str, list[Request]] = {}
+        self._unanswered: dict[asyncio.Future[list[Any]], None] = {}
+        self._wakeups = WorkQueue(host)
+        system.verbs["row_replies"] = self._on_early_replies
+
+    async def ask(self, verb: str, row_id: RowId, args: list[Any], seconds: float | None = None) -> list[Any]:
+        """Return the reply of a row's leader.
+
+        Raises:
+            TimeoutError: After `seconds`.
+            Unreachable: If this node's credential does not allow the request.
+            NodeStopped: If this node stops.
+        """
+        if self._host.ended is not None:
+            raise self._stopped()
+        reply: asyncio.Future[list[Any]] = self._host.loop.create_future()
+        timer = None if seconds is None else self._host.loop.call_later(seconds, _fail, reply, TimeoutError)
+        self._unanswered[reply] = None
+        self._queue((verb, row_id, args, reply))
+        try:
+            return await reply
+        finally:
+            del self._unanswered[reply]
+            if timer is not None:
+                timer.cancel()
+
+    def stop(self) -> None:
+        """Fail the pending requests."""
+        for reply in self._unanswered:
+            _fail(reply, self._stopped())
+
+    def _stopped(self) -> NodeStopped:
+        node = self._host.node_id
+        return NodeStopped(self._host.ended or f"node {node} has stopped", certainty=NOT_SENT, node=node)
+
+    def _queue(self, request: Request) -> None:
+        if not self._unsent:
+            self._host.loop.call_soon(self._flush)
+        self._unsent.append(request)
+
+    def _flush(self) -> None:
+        if self._host.ended is not None:
+            return
+        requests = [self._unsent.popleft() for _ in range(min(len(self._unsent), REQUESTS_MAX))]
+        if self._unsent:
+            self._host.loop.call_soon(self._flush)
+        if self._replicas.view is None:  # between two incarnations of this node
+            self._host.background(self._retry(requests, RETRY))
+            return
+        batches: dict[tuple[str, str, object], list[Request]] = {}
+        for request in requests:
+            verb, row_id, args, reply = request
+            if not reply.done():
+                leader = self._replicas.holders(partition_of_path(row_id[1]))[0]
+                is_large = verb == "row_noted" or (verb == "claim" and len(args[0].spec) > SHARED_SPEC_MAX)
+                batches.setdefault((leader, verb, reply if is_large else None), []).append(request)
+        for (leader, verb, _), batch in batches.items():
+            is_batch = reads_batches(self._host.kinds.members, self._host.node_id, leader)
+            for part in [batch] if is_batch else [[request] for request in batch]:
+                self._host.background(self._send(leader, verb, part, is_batch))
+
+    async def _send(self, leader: str, verb: str, batch: list[Request], is_batch: bool) -> None:
+        try:
+            replies = await (self._call(leader, verb, batch) if is_batch else self._call_one(leader, batch[0]))
+        except NotAllowed as error:
+            for _, (name, path), _, reply in batch:
+                what = display(name, (SPAWNED, path))
+                why = f"cannot look up {what} in the registry: {error}"
+                _fail(reply, Unreachable(why, certainty=NOT_SENT, actor=what, node=leader))
+        except CallError as error:
+            self._host.log.debug("a registry leader did not answer", peer=leader, verb=verb, error=str(error))
+            await self._retry(batch, RETRY)
+        except Exception as error:
+            for *_, reply in batch:
+                _fail(reply, error)
+        else:
+            self._take(batch, replies)
+
+    async def _call(self, leader: str, verb: str, batch: list[Request]) -> list[WireReply]:
+        me, batch_id = self._host.node_id, os.urandom(8).hex()
+        arguments: list[Any] = [request[2] for request in batch]
+        self._in_flight[batch_id] = batch
+        try:
+            if leader == me:
+                return await self._server.serve(me, batch_id, verb, arguments)
+            if verb == "claim":
+                arguments = [rows_to_wire([row for row, _ in arguments], True), [is_held for _, is_held in arguments]]
+            replies: list[WireReply] = await self._system.call(leader, "row_requests", me, batch_id, verb, arguments)
+            return replies
+        finally:
+            del self._in_flight[batch_id]
+
+    async def _call_one(self, leader: str, request: Request) -> list[WireReply]:
+        verb, _, args, _ = request
+        if verb == "claim":
+            args = [self._host.node_id, args[0].to_wire(), args[1]]
+        reply: WireReply = await self._system.call(leader, verb, *args)
+        if reply and reply[0] == "claimed":
+            reply = ["claimed", reply[2], *(row_from_wire(reply[1]).host or ())]
+        return [reply]
+
+    async def _on_early_replies(self, batch_id: str, replies: list[WireReply]) -> None:
+        if (batch := self._in_flight.get(batch_id)) is not None:
+            self._take(batch, replies)
+
+    def _take(self, batch: list[Request], replies: list[WireReply]) -> None:
+        """Deliver the new replies, and mark their requests in `batch`, so that none is retried twice."""
+        handled: asyncio.Future[list[Any]] = self._host.loop.create_future()
+        handled.cancel()
+        answered: list[tuple[Request, list[Any]]] = []
+        moved: list[Request] = []
+        for index, (request, reply) in enumerate(zip(batch, replies, strict=True)):
+            if reply is None:
+                moved.append(request)
+            elif reply:
+                answered.append((request, reply))
+            else:
+                continue
+            batch[index] = (*request[:3], handled)
+        self._wakeups.add(_resolve(answered))
+        if moved:
+            self._host.background(self._retry(moved, MOVED_DELAY))
+
+    async def _retry(self, requests: list[Request], delay: float) -> None:
+        await self._host.wait_for_view(delay)
+        for request in requests:
+            self._queue(request)
+
+
+def _resolve(answered: list[tuple[Request, list[Any]]]) -> Job:
+    for (_, _, _, future), reply in answered:
+        if not future.done():
+            future.set_result(reply)
+            yield TASK // 2
+
+
+def _fail(reply: asyncio.Future[Any], error: Exception | type[Exception]) -> None:
+    if not reply.done():
+        reply.set_exception(error)

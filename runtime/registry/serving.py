@@ -1,0 +1,177 @@
+"""Passes requests about rows to this node's `Leader`, and collects its replies; `requests` is the other end.
+
+A call with a batch of requests returns once all have a reply. One of them may wait for long, for example for a host, so
+replies that are ready earlier are also sent ahead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+
+from ..flow.slices import UPDATE, Job
+from .class_fetch import ClassFetcher
+from .decisions import Claimed, Effect, Gone, Located, Moved, Noted, Reply, Unplaced
+from .host_choice import HostChoice
+from .leader import Leader
+from .rows import RowId, notes_from_wire, row_from_wire, rows_from_wire
+from .work_queue import WorkQueue
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..routing.node_calls import NodeCalls
+
+REQUEST_TIMEOUT = 10.0
+"""Seconds that a request may wait at the leader before the caller has to repeat it."""
+
+LINGER = 0.02
+"""Seconds that a reply waits for the others of its batch."""
+
+WireReply = list[Any] | None
+"""A reply as plain values. None tells the caller to retry, and an empty list means that there is no reply yet."""
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    sender: str
+    id: str
+    replies: list[WireReply]
+    missing: int
+    done: asyncio.Future[None]
+    linger: asyncio.TimerHandle | None = None
+
+
+class Server:
+    """Serves the requests about the rows that one node leads."""
+
+    def __init__(
+        self,
+        host: Host,
+        system: NodeCalls,
+        leader: Leader,
+        execute: Callable[[Iterable[Effect]], None],
+        classes: ClassFetcher,
+        hosts: HostChoice,
+    ) -> None:
+        """Install the request handlers. The leader's effects go to `execute`, which must call `answer`."""
+        self._host = host
+        self._system = system
+        self._leader = leader
+        self._execute = execute
+        self._classes = classes
+        self._hosts = hosts
+        self._work = WorkQueue(host)
+        self._tokens = itertools.count(1)
+        self._pending: dict[int, tuple[_Batch, int]] = {}
+        system.verbs["row_requests"] = self._on_requests
+        system.verbs["row_awaits"] = self._on_awaits
+        system.verbs["claim"] = self._on_claim
+        for verb in ("where", "row_ended", "row_released", "row_noted"):
+            system.verbs[verb] = partial(self._on_request, verb)
+
+    async def serve(self, sender: str, batch_id: str, verb: str, requests: Sequence[Any]) -> list[WireReply]:
+        """Return the reply to each request, which is given as the arguments of `verb`."""
+        if verb == "claim":
+            for name in sorted({row.id[0] for row, _ in requests}):
+                await self._classes.ensure(name, sender)
+        loop = self._host.loop
+        batch = _Batch(sender, batch_id, [[]] * len(requests), len(requests), loop.create_future())
+        asked: dict[int, RowId] = {}
+        self._work.add(self._submit(batch, verb, requests, asked))
+        timer = loop.call_later(REQUEST_TIMEOUT, _finish, batch)
+        try:
+            await batch.done
+        finally:
+            timer.cancel()
+            if batch.linger is not None:
+                batch.linger.cancel()
+            for token, row_id in asked.items():
+                if self._pending.pop(token, None) is not None:
+                    self._leader.give_up(token, row_id)
+        return [reply or None for reply in batch.replies]
+
+    def _submit(self, batch: _Batch, verb: str, requests: Sequence[Any], asked: dict[int, RowId]) -> Job:
+        leader, now = self._leader, monotonic()
+        for index, args in enumerate(requests):
+            if batch.done.done():
+                return
+            token = next(self._tokens)
+            row_id = asked[token] = args[0].id if verb == "claim" else (args[0][0], args[0][1])
+            self._pending[token] = batch, index
+            if verb == "claim":
+                effects = leader.claim(token, args[0], now, is_held=args[1], host=self._hosts.on_ring(args[0]))
+            elif verb == "where":
+                effects = leader.where(token, row_id, now, or_end=args[1])
+            elif verb == "row_ended":
+                effects = leader.ended(token, row_id, tuple(args[1]), args[2], now)
+            elif verb == "row_released":
+                effects = leader.released(token, row_id, tuple(args[1]), now)
+            else:
+                effects = leader.noted(token, row_id, tuple(args[1]), notes_from_wire(args[2]), now)
+            self._execute(effects)
+            yield 3 * UPDATE
+
+    def answer(self, token: int, reply: Reply) -> None:
+        """Record the leader's reply to a request."""
+        pending = self._pending.pop(token, None)
+        if pending is None:
+            return
+        batch, index = pending
+        batch.replies[index] = _to_wire(reply)
+        batch.missing -= 1
+        if not batch.missing:
+            _finish(batch)
+        elif batch.linger is None:
+            batch.linger = self._host.loop.call_later(LINGER, self._send_ahead, batch)
+
+    def _send_ahead(self, batch: _Batch) -> None:
+        batch.linger = None
+        self._system.post(batch.sender, "row_replies", batch.id, batch.replies)
+
+    async def _on_requests(self, sender: str, batch_id: str, verb: str, requests: list[Any]) -> list[WireReply]:
+        if verb == "claim":
+            requests = list(zip(rows_from_wire(requests[0]), requests[1], strict=True))
+        return await self.serve(sender, batch_id, verb, requests)
+
+    async def _on_awaits(self, row_id: list[str]) -> list[Any]:
+        nodes, part = self._leader.awaited((row_id[0], row_id[1]))
+        return [[*nodes], part]
+
+    # ---- single requests, as release 0.1 sends them ----------------------------------------------
+
+    async def _on_request(self, verb: str, *args: Any) -> WireReply:
+        return (await self.serve("", "", verb, [args]))[0]
+
+    async def _on_claim(self, sender: str, requested: list[Any], is_held: bool) -> WireReply:
+        row = row_from_wire(requested)
+        (reply,) = await self.serve(sender, "", "claim", [(row, is_held)])
+        if reply and reply[0] == "claimed":  # the caller reads only the row's id and host
+            return ["claimed", replace(row, host=tuple(reply[2:]) or None).to_wire(), reply[1]]
+        return reply
+
+
+def _finish(batch: _Batch) -> None:
+    if not batch.done.done():
+        batch.done.set_result(None)
+
+
+def _to_wire(reply: Reply) -> WireReply:
+    match reply:
+        case Claimed():
+            return ["claimed", reply.is_new, *(reply.row.host or ())]
+        case Located(host):
+            return ["located", *host]
+        case Gone(reason):
+            return ["gone", reason]
+        case Unplaced(why):
+            return ["unplaced", why]
+        case Noted():
+            return ["noted"]
+        case Moved():
+            return None
