@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from types import CodeType
 from typing import Any, TypeVar, Unpack, cast
@@ -132,8 +132,8 @@ def _names_in(code: CodeType) -> set[str]:
     return set(code.co_names).union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
-def specs_of(supervisor: Supervisor) -> list[ChildSpec]:
-    """Return a supervisor's validated child specs.
+def specs_of(supervisor: Supervisor, names: set[str]) -> Iterator[ChildSpec]:
+    """Yield a supervisor's validated child specs, and add their names to `names`.
 
     Raises:
         TypeError: If `children` returns anything but child specs with distinct names.
@@ -142,12 +142,10 @@ def specs_of(supervisor: Supervisor) -> list[ChildSpec]:
     declared: Any = supervisor.children()
     if not isinstance(declared, Iterable):
         raise TypeError(f"{where} returned {declared!r}; it returns a list of ChildSpec(props(Worker, …), name=…)")
-    found = list(cast("Iterable[ChildSpec]", declared))
-    names = set[str]()
-    for spec in found:
+    for spec in cast("Iterable[ChildSpec]", declared):
         if not isinstance(spec, ChildSpec):
             raise TypeError(f"{where} returned {spec!r}; it returns ChildSpec(props(Worker, …), name=…)")
         if spec.name in names:
             raise TypeError(f"{where} has two children named {spec.name!r}; give each a name=… of its own")
         names.add(spec.name)
-    return found
+        yield spec

@@ -188,12 +188,12 @@ class Leader:
     def _run_jobs(self) -> list[Effect]:
         effects: list[Effect] = []
         while self._jobs and self._steps_left:
-            self._steps_left -= 1
             step = next(self._jobs[0], None)
             if step is None:
                 self._jobs.popleft()
             else:
                 effects += step
+                self._steps_left -= 1
         return effects
 
     def _review(self, partition: int, now: float) -> Steps:
@@ -201,7 +201,7 @@ class Leader:
         was_led = partition in self._led
         rows, runs, phases = self.replicas.partitions[partition].rows, self._runs, self._phases
         by_depth: dict[int, deque[RowId]] = {}
-        for count, seen in enumerate(_snapshot(rows), 1):
+        for count, seen in enumerate(_snapshot(rows)):
             if not was_led or seen.host not in runs or seen.ended or seen.id in phases:
                 by_depth.setdefault(seen.path.count("/"), deque()).append(seen.id)
             if count % SCAN == 0:
@@ -267,8 +267,11 @@ class Leader:
             return None
         if self.replicas.view is None or not self.replicas.leads(partition):
             return [Answer(token, Moved())]
+        effects = self._apply(self.replicas.lead(partition), now)
+        if partition in self._serving:
+            return [*effects, *ask(now)]
         self._queued.setdefault(partition, deque()).append(ask)
-        return self._apply(self.replicas.lead(partition), now)
+        return effects
 
     def claim(
         self, token: int, requested: Row, now: float, *, is_held: bool = False, host: Identity | None = None
@@ -412,10 +415,11 @@ class Leader:
 
     def unanswered(self, host: Identity) -> None:
         """Queue the rows of an unanswered `Begin` for another attempt."""
-        for row in self._still_to_start(self._starting.pop(host, frozenset()), host):
+        for row in self.still_to_start(self._starting.pop(host, frozenset()), host):
             self._start(row)
 
-    def _still_to_start(self, row_ids: Iterable[RowId], host: Identity) -> list[Row]:
+    def still_to_start(self, row_ids: Iterable[RowId], host: Identity) -> list[Row]:
+        """Return those of the rows that still wait for `host` to start their actors."""
         rows = [self.replicas.row(row_id) for row_id in row_ids if self._phases.get(row_id) is Phase.STARTING]
         return sorted((row for row in rows if row is not None and row.host == host), key=lambda row: row.version)
 
@@ -534,7 +538,7 @@ class Leader:
                 batch = list(islice(waiting, BATCH))
                 for row_id in batch:
                     del waiting[row_id]
-                rows = self._still_to_start(batch, host)
+                rows = self.still_to_start(batch, host)
             if not waiting:
                 del self._to_start[host]
             if rows:

@@ -54,6 +54,10 @@ STARTS_MIN = 50
 class Starter(Protocol):
     """Starts and stops spawned actors on this node, as the registry orders."""
 
+    def confirm(self, row: Row) -> bool:
+        """Return whether this node already has the actor of a row, or is reporting its end."""
+        ...
+
     async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader."""
         ...
@@ -98,8 +102,12 @@ class Starts:
                     order.host[0], number, order.rows, order.children, order.held, order.is_restart
                 )
             else:
-                rows = rows_to_wire(order.rows, as_table)
                 children = [[*row_id, await self._encode(group, as_table)] for row_id, group in order.children.items()]
+                # An actor may have ended while the children were encoded.
+                due = (
+                    self._leader.still_to_start([row.id for row in order.rows], order.host) if children else order.rows
+                )
+                rows = rows_to_wire(due, as_table)
                 held = [[*row_id] for row_id in sorted(order.held)]
                 outcomes = await self._system.call(
                     order.host[0], "begin", self._host.node_id, number, rows, children, held, order.is_restart
@@ -152,15 +160,21 @@ class Starts:
         known = self._leader.replicas.view
         if known is None or view < known.number:
             raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
-        for name in sorted({row.id[0] for row in rows}):
-            await self._classes.ensure(name, sender)
         outcomes: list[list[Any]] = []
-        for count, row in enumerate(rows, 1):
+        new: list[Row] = []
+        for row in rows:  # before any wait: an actor that ends meanwhile must not start again
+            if self.starter.confirm(row):
+                outcomes.append([*row.id, None])
+            else:
+                new.append(row)
+        for name in sorted({row.id[0] for row in new}):
+            await self._classes.ensure(name, sender)
+        for count, row in enumerate(new, 1):
             name, path = row.id
             cells = self._host.kinds.named(name).cells
             if count % TASKS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            if is_restart and (SPAWNED, path) not in cells:
+            if is_restart:
                 await self._throttle()
             # A leaving node confirms the actors that it already has, and hands them over when it stops them.
             why = None if not self._host.is_leaving or (SPAWNED, path) in cells else LEAVES

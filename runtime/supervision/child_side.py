@@ -5,12 +5,15 @@ A supervisor on another node sends them through `NodeCalls`. It repeats unanswer
 
 from __future__ import annotations
 
+import asyncio
 import math
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from ...actors.ref import ActorRef
+from ...actors.actor import Actor
+from ...actors.ref import SPAWNED, ActorRef
+from ..activation.handler_tasks import tasks_to_end
 from ..activation.ownership import FENCED
 from .spawn_state import require_spawn_state, spawn_state_of
 
@@ -19,6 +22,9 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
+
+SIBLINGS_LOGGED = 100
+"""The most restarts of healthy siblings that a node logs one by one in a second. Further ones are counted."""
 
 
 class ChildSide:
@@ -29,6 +35,13 @@ class ChildSide:
         self._host = host
         self._lifecycle = lifecycle
         self._patience = patience
+        self._orders = 0
+        """Counts the requests that start, stop or take over an actor. Each ends the runs that are in progress."""
+        self._siblings = 0
+        self.in_run: set[Cell] = set()
+        """The starting actors that need not report being up, because the reply to a run says so."""
+        system.verbs["start_run"] = self._on_start_run
+        system.verbs["halt_run"] = self._on_halt_run
         system.verbs["start"] = self._on_start
         system.verbs["halt"] = self._on_halt
         system.verbs["take_over"] = self._on_take_over
@@ -38,10 +51,41 @@ class ChildSide:
     async def _on_start(
         self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
     ) -> bool | None:
+        self._orders += 1
         cell = self._host.kinds.named(name).cells.get(key)
         if cell is not None and cell.spawn_state is not None:
             self._lifecycle.supervisors.adopt(cell)  # the request shows that the actor has a supervisor again
         return self.revive(name, key, delay, cause, restarts, is_failing) or None
+
+    async def _on_start_run(
+        self, names: list[str], paths: list[str], cause: list[str] | None, restarts: int
+    ) -> list[int]:
+        """Start actors in order while each comes up at once. Return how many are up, and how many were started."""
+        kinds, up = self._host.kinds, 0
+        failed = None if cause is None else kinds.ref_by_name(cause[0], (SPAWNED, cause[1]), "")
+        for name, path in zip(names, paths, strict=True):
+            cell = kinds.named(name).cells.get((SPAWNED, path))
+            if cell is None or not await self._on_start(name, cell.key, 0.0, failed, restarts, False):
+                break
+            orders = self._orders
+            self.in_run.add(cell)
+            await asyncio.sleep(0)
+            self.in_run.discard(cell)
+            if require_spawn_state(cell).is_down or cell.actor is None:
+                return [up, up + 1]
+            up += 1
+            if orders != self._orders:
+                break
+        return [up, up]
+
+    async def _on_halt_run(self, names: list[str], paths: list[str]) -> int:
+        """Halt actors in order, and return how many were halted."""
+        count, orders = 0, self._orders
+        for name, path in zip(names, paths, strict=True):
+            if self._orders != orders + count or not await self._on_halt(name, (SPAWNED, path)):
+                break
+            count += 1
+        return count
 
     def revive(
         self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
@@ -54,6 +98,7 @@ class ChildSide:
         if cause is not None:
             spawn_state.restarts += 1
             self._host.restarts += 1
+        if cause is not None and (cause._key == key or self._may_log_sibling()):
             keeps_failing = is_failing and not spawn_state.is_failing
             log = self._host.log.error if keeps_failing else self._host.log.warning
             log(
@@ -71,8 +116,39 @@ class ChildSide:
         cell.revive_at(monotonic() + delay)
         return True
 
+    def _may_log_sibling(self) -> bool:
+        if not self._siblings:
+            self._host.loop.call_later(1.0, self._log_further_siblings)
+        self._siblings += 1
+        return self._siblings <= SIBLINGS_LOGGED
+
+    def _log_further_siblings(self) -> None:
+        count, self._siblings = self._siblings - SIBLINGS_LOGGED, 0
+        if count > 0:
+            self._host.log.warning("more actors start again together with a failed sibling", count=count)
+
+    def halt_now(self, name: str, key: Any) -> bool:
+        """Halt a local actor if that needs no waiting: it is idle, and has no `on_stop`, children or tasks."""
+        cell = self._host.kinds.named(name).cells.get(key)
+        if cell is None or cell.actor is None or type(cell.actor).on_stop is not Actor.on_stop:
+            return False
+        if (
+            not cell.is_idle
+            or cell.retiring
+            or cell.fault is not None
+            or cell.children is not None
+            or tasks_to_end(cell)
+        ):
+            return False
+        cell.actor = cell.remembered = None
+        self._lifecycle.supervisors.is_down(cell, "halted", "restarting")
+        return True
+
     async def _on_halt(self, name: str, key: Any) -> bool | None:
         """End an activation but keep its cell. Return None if the actor has ended or moved."""
+        self._orders += 1
+        if self.halt_now(name, key):
+            return True
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
         if cell is None:
@@ -93,6 +169,7 @@ class ChildSide:
         The previous supervisor's requests are completed or cancelled first. The actor then stays down until the new
         supervisor starts it, or stays up until its next report.
         """
+        self._orders += 1
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
         while cell is not None and cells.get(key) is cell and cell.retiring == "restarting":
@@ -121,6 +198,7 @@ class ChildSide:
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
         """Stop an actor permanently, or deactivate a keyed actor, and wait. Return None if it is not here."""
+        self._orders += 1
         kind = self._host.kinds.named(name)
         cell = kind.cells.get(key)
         if cell is None:

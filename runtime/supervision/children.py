@@ -20,6 +20,8 @@ A supervisor can be lost in the middle of a restart, so its next activation may 
 `declare`, `Children` only records events. It then treats the failures and ends as if they had just happened, and
 starts the other stopped children in order. The result does not depend on how far the previous activation got.
 
+Consecutive children on one other node form a *run*. That node stops or starts them in order for a single request.
+
 Invariants: at most one `Stop` is pending. While one is, no `Start` is returned, except by `OneForOne` for the failed
 child. A child is started only if it has gone down since its last start.
 
@@ -31,15 +33,20 @@ from __future__ import annotations
 
 import enum
 import random
-from collections import deque
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 from ...actors.supervision import PERMANENT, TEMPORARY, OneForAll, Restart, RestForOne, Strategy
-from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
+from .directives import Closed, Directive, End, Escalate, Ready, Resume, Start, Stop
 from .intensity import Intensity
+
+RUN_MAX = 16
+"""The most children that follow the first of a run."""
+SKIPS_MAX = 1000
+"""The most children that one event passes over in search of the next to stop or start."""
 
 
 class Phase(enum.Enum):
@@ -51,6 +58,12 @@ class Phase(enum.Enum):
     UP = "up"
     AWAY = "away"
     """Lost with its node, or waiting for a suitable node. The registry starts the child, not the supervisor."""
+    IN_RUN = "in a run"
+    """Part of a run of starts whose result is unknown, so the child may or may not be running."""
+    GONE = "gone"
+
+
+_MAY_RUN = (Phase.UP, Phase.STARTING, Phase.IN_RUN)
 
 
 @dataclass(slots=True, eq=False)
@@ -62,34 +75,37 @@ class Child:
         restart: The restart policy.
         phase: The current state.
         is_declared: Whether the supervisor's ``children()`` lists the child.
-        is_kept: Whether the child predates the supervisor's current activation.
+        added_in: The number of the supervisor's activation that added the child.
+        failed_in: The number of the activation for which `failures` counts.
         failures: Consecutive restarts that the child caused; reset once it has been up for ``within`` seconds.
         since: The time of its last start, in monotonic seconds.
         intensity: The child's own restart window, used only by the root.
         is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
         is_named: Whether the child has a name. An unnamed child ends with the supervisor's activation.
         rank: Increases along the start order.
-        is_to_stop: Whether a stop is planned, but `Stop` has not been returned yet.
+        was_due: Whether the child went down or away while its stop was planned.
     """
 
     key: Hashable
     restart: Restart
     phase: Phase
     is_declared: bool = False
-    is_kept: bool = False
+    added_in: int = 0
+    failed_in: int = 0
     failures: int = 0
     since: float = 0.0
     intensity: Intensity | None = None
     is_failing: bool = False
     is_named: bool = True
     rank: int = 0
-    is_to_stop: bool = False
+    was_due: bool = False
 
 
 class Children:
     """The children of one supervisor, in start order."""
 
     __slots__ = (
+        "_activation",
         "_awaited",
         "_backoff",
         "_children",
@@ -107,6 +123,7 @@ class Children:
         "_pending",
         "_ranks",
         "_rng",
+        "_run",
         "_shared_names",
         "_starts",
         "_stopping",
@@ -145,8 +162,10 @@ class Children:
         self._declares = declares
         self._children: dict[Hashable, Child] = {}
         self._stopping: Hashable | None = None
-        self._stops: list[Child] = []  # in start order: the last one is next
-        self._starts: deque[Child] = deque()  # in start order; those that are not down are skipped
+        self._stops: list[Child] = []  # in start order: the last one is next; those that do not run are skipped
+        self._starts: list[Child] = []  # in reverse start order; those that are not down are skipped
+        self._run: list[Child] = []  # no other child starts until `end_run`
+        self._activation = 0
         self._awaited: Hashable | None = None  # the next start waits until this child is up, or down
         self._is_final = False
         self._is_ready = True
@@ -179,6 +198,11 @@ class Children:
         """The child with a pending `Stop`, if any."""
         return self._stopping
 
+    @property
+    def awaited(self) -> Hashable | None:
+        """The starting child for which its later siblings wait, if any."""
+        return self._awaited
+
     # ---- adding and querying children ------------------------------------------------------------
 
     def declare(self, children: Iterable[tuple[Hashable, Restart]], now: float) -> list[Directive]:
@@ -192,25 +216,37 @@ class Children:
             children: The id and restart policy of each declared child.
             now: Monotonic seconds.
         """
-        kept = self._children
-        declared: dict[Hashable, Child] = {}
+        return [*filter(None, self.arrange(children)), *self.start_all(now)]
+
+    def arrange(self, children: Iterable[tuple[Hashable, Restart]]) -> Iterator[End | None]:
+        """Do the first half of `declare`, one child per step. Events may be recorded between steps."""
+        before, last_rank = list(self._children.values()), self._ranks
         for key, restart in children:
-            child = declared[key] = kept.get(key) or Child(key, restart, Phase.DOWN)
+            child = self._children.get(key) or Child(key, restart, Phase.DOWN, added_in=self._activation)
             child.key = key  # an equal ref may name a newer location
             child.restart = restart
             child.is_declared = True
-        others = {key: child for key, child in kept.items() if key not in declared}
-        dropped = {key: child for key, child in others.items() if child.is_declared and child.phase is Phase.DOWN}
-        early = {key: child for key, child in others.items() if not child.is_kept}
-        added = {key: child for key, child in others.items() if child.is_kept and key not in dropped}
-        self._children = {**early, **declared, **added}
-        self._index_all()
-        self._starts = deque(child for child in self._children.values() if child.phase is Phase.DOWN)
+            self._append(child)
+            yield None
+        dropped: list[Child] = []
+        for child in before:
+            if child.rank <= last_rank and child.phase is not Phase.GONE:
+                if child.is_declared and child.phase is Phase.DOWN:
+                    dropped.append(child)
+                elif child.added_in < self._activation:
+                    self._append(child)
+            yield None
+        for child in (child for child in reversed(dropped) if child.phase is not Phase.GONE):
+            self._remove(child.key)
+            yield End(child.key)
+
+    def start_all(self, now: float) -> list[Directive]:
+        """Do the second half of `declare`."""
+        self._starts = list(reversed(self._children.values()))
         self._is_ready = False
-        directives: list[Directive] = [End(key) for key in reversed(dropped)]
-        for key in self if self._deferred else ():
-            if key in self._deferred:
-                directives += self._decide(key, now, has_failed=self._deferred.pop(key))
+        directives: list[Directive] = []
+        for key in sorted(self._deferred, key=lambda key: self._children[key].rank):
+            directives += self._decide(key, now, has_failed=self._deferred.pop(key))
         self._is_listening = False
         return [*directives, *self._advance()]
 
@@ -218,36 +254,41 @@ class Children:
         """Add a child that is starting or up. Do nothing if the child is already known."""
         assert not self._is_closing, "a stopping supervisor accepts no children"
         if child not in self._children:
-            known = Child(child, restart, Phase.UP if is_up else Phase.STARTING, is_named=is_named)
-            self._children[child] = known
-            self._index(known)
+            phase = Phase.UP if is_up else Phase.STARTING
+            self._append(Child(child, restart, phase, is_named=is_named, added_in=self._activation))
 
-    def _index(self, child: Child) -> None:
+    def _append(self, child: Child) -> None:
+        """Put a new or known child last in start order."""
+        is_known = child.rank > 0
+        if is_known:
+            del self._children[child.key]
+        self._children[child.key] = child
         child.rank = self._ranks = self._ranks + 1
         if self._name_of is not None:
             name = self._name_of(child.key)
-            if name in self.by_name:
+            if is_known:
+                del self.by_name[name]
+            elif name in self.by_name:
                 self._shared_names.add(name)
             self.by_name[name] = child.key
 
-    def _index_all(self) -> None:
-        self.by_name.clear()
-        self._shared_names.clear()
-        for child in self._children.values():
-            self._index(child)
-
     def _remove(self, key: Hashable) -> None:
-        child = self._children.pop(key)
-        child.is_to_stop, child.phase = False, Phase.AWAY  # so that the planned stops and starts skip it
+        self._children.pop(key).phase = Phase.GONE  # so that the planned stops and starts skip it
+        self._deferred.pop(key, None)
         if self._name_of is not None:
             name = self._name_of(key)
             del self.by_name[name]
             if name in self._shared_names:
                 self.by_name = {self._name_of(other): other for other in self._children}
 
+    def get(self, child: Hashable) -> Hashable | None:
+        """Return the stored id that equals `child`, if any."""
+        known = self._children.get(child)
+        return None if known is None else known.key
+
     def is_started(self, child: Hashable) -> bool:
         """Return whether a child was last known to be up or starting."""
-        return child in self._children and self._children[child].phase in (Phase.UP, Phase.STARTING)
+        return child in self._children and self._children[child].phase in _MAY_RUN
 
     def is_named(self, child: Hashable) -> bool:
         """Return whether a child is named, and so keeps running when its supervisor moves to another node."""
@@ -259,7 +300,7 @@ class Children:
         """Note that a child has started."""
         known = self._children.get(child)
         self._deferred.pop(child, None)
-        if known is None or known.phase not in (Phase.STARTING, Phase.AWAY):
+        if known is None or known.phase not in (Phase.STARTING, Phase.AWAY, Phase.IN_RUN):
             return []
         known.phase = Phase.UP
         known.since = now
@@ -276,6 +317,7 @@ class Children:
         known = self._children.get(child)
         if known is None:
             return []
+        known.was_due |= known.phase in _MAY_RUN and self._is_to_stop(known)
         known.phase = Phase.AWAY
         self._deferred.pop(child, None)
         if self._awaited == child:
@@ -308,11 +350,65 @@ class Children:
         if child not in self._children:
             return []
         self._remove(child)
-        self._deferred.pop(child, None)
         if self._stopping == child:
             self._stopping = None
         if self._awaited == child:
             self._awaited = None
+        return self._advance()
+
+    def resume(self) -> list[Directive]:
+        """Continue after the directive `Resume`."""
+        return self._advance()
+
+    # ---- runs ------------------------------------------------------------------------------------
+
+    def next_stops(self, is_near: Callable[[Any], bool]) -> list[Hashable]:
+        """Return the children that are to be halted after the one that is stopping, as long as `is_near` holds."""
+
+        def follows(child: Child) -> bool:
+            return child.phase is Phase.UP and child.restart is not TEMPORARY and is_near(child.key)
+
+        return [child.key for child in takewhile(follows, self._stops[: -RUN_MAX - 1 : -1])]
+
+    def halted_ahead(self, children: Iterable[Hashable]) -> None:
+        """Record that children from `next_stops` are down. The call of `halted` for the first of the run follows."""
+        for child in map(self._children.get, children):
+            if child is not None and child.phase is Phase.UP:
+                child.phase = Phase.DOWN
+
+    def begin_run(self, is_near: Callable[[Any], bool]) -> list[Hashable]:
+        """Return the awaited child and those that are to start after it, as long as `is_near` holds."""
+
+        def follows(child: Child) -> bool:
+            return child.phase is Phase.DOWN and is_near(child.key)
+
+        self._run = [self._children[self._awaited], *takewhile(follows, self._starts[: -RUN_MAX - 1 : -1])]
+        self._awaited = None
+        for child in self._run:
+            child.phase = Phase.IN_RUN
+        return [child.key for child in self._run]
+
+    def end_run(self, up: int, started: int, now: float, *, is_certain: bool = True) -> list[Directive]:
+        """Record the result of a run of starts. Events that children have reported meanwhile take precedence.
+
+        Args:
+            up: The number of children that are up.
+            started: The number that were started: `up`, or one more, which reports by itself.
+            now: Monotonic seconds.
+            is_certain: Whether the rest is known to be down. Otherwise they get a `Stop` or `Start` when it is due.
+        """
+        run, self._run = self._run, []
+        for index, child in enumerate(run):
+            if child.phase is not Phase.IN_RUN:
+                continue
+            if index < up:
+                child.phase, child.since = Phase.UP, now
+            elif index < started:
+                child.phase = Phase.STARTING
+                if self._stopping != child.key and not self._is_to_stop(child):
+                    self._awaited = child.key
+            elif is_certain:
+                child.phase = Phase.DOWN
         return self._advance()
 
     # ---- stopping and restarting the supervisor --------------------------------------------------
@@ -330,8 +426,6 @@ class Children:
         self._is_closed = self._is_listening = False
         self._is_final = self._is_final or is_final
         self._stops = list(self._children.values())
-        for known in self._stops:
-            known.is_to_stop = True
         self._starts.clear()
         self._awaited = None
         return self._advance()
@@ -344,9 +438,7 @@ class Children:
         self._is_listening = self._declares
         self._deferred: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
-        for child in self._children.values():
-            child.failures = 0
-            child.is_kept = True
+        self._activation += 1
 
     # ---- deciding --------------------------------------------------------------------------------
 
@@ -365,13 +457,14 @@ class Children:
         child.phase = Phase.DOWN
         if self._awaited == key:
             self._awaited = None
-        if self._stopping == key or child.is_to_stop or self._is_closing or self._has_given_up:
+        child.was_due = self._is_to_stop(child)
+        if self._stopping == key or child.was_due or self._is_closing or self._has_given_up:
             return []  # the child was due to stop anyway; the reply to its `Stop` triggers the next step
         if not (child.restart is PERMANENT or (has_failed and child.restart is not TEMPORARY)):
             self._remove(key)
             return [End(key), *self._advance()]
-        if was_stable:
-            child.failures = 0
+        if was_stable or child.failed_in != self._activation:
+            child.failures, child.failed_in = 0, self._activation
             child.is_failing = False
         child.failures += 1
         window = self._intensity
@@ -392,42 +485,47 @@ class Children:
 
     def _plan_group_restart(self, failed: Child) -> None:
         """Plan to stop the siblings that restart with a failed child, then to start them. Others keep their plans."""
-        if isinstance(self._strategy, OneForAll):
-            first, group = 0, list(self._children.values())
-        else:
-            first = failed.rank
-            group = list(takewhile(lambda child: child.rank >= first, reversed(self._children.values())))[::-1]
-        for plan in (self._stops, self._starts):
-            while plan and plan[-1].rank >= first:
-                plan.pop()
-        still, stopping = (Phase.DOWN, Phase.AWAY), self._children.get(self._stopping)
-        for child in group:
-            if child is not stopping and (child.is_to_stop or child.phase not in still):
-                child.is_to_stop = True
-                self._stops.append(child)
-        self._starts += group
-        if self._awaited is not None and self._children[self._awaited].is_to_stop:
+        first = 0 if isinstance(self._strategy, OneForAll) else failed.rank
+        rest = reversed(self._children.values())
+        group = [next(rest)]  # only list operations, because a Python loop over all would block for too long
+        while group[-1].rank > first and len(group) < len(self._children):
+            group += islice(rest, len(group))
+        del group[bisect_right(group, -first, key=_reverse_rank) :]
+        del self._stops[bisect_left(self._stops, first, key=_rank) :]
+        self._stops += reversed(group)
+        group += self._starts[bisect_right(self._starts, -first, key=_reverse_rank) :]
+        self._starts = group
+        if self._awaited is not None and self._children[self._awaited].rank >= first:
             self._awaited = None
+
+    def _is_to_stop(self, child: Child) -> bool:
+        index = bisect_left(self._stops, child.rank, key=_rank)
+        return index < len(self._stops) and self._stops[index] is child
 
     def _advance(self) -> list[Directive]:
         """Return the next planned step: stops first, then starts."""
         if self._is_listening or self._stopping is not None or (self._has_given_up and not self._is_closing):
             return []
+        skips = 0
         while self._stops:
+            if (skips := skips + 1) > SKIPS_MAX:
+                return [Resume()]
             child = self._stops.pop()
-            if not child.is_to_stop:
-                continue
-            child.is_to_stop = False
             is_final = self._is_final or child.restart is TEMPORARY
-            if is_final or child.phase not in (Phase.DOWN, Phase.AWAY):
+            must_end = is_final and (self._is_closing or child.was_due) and child.phase is not Phase.GONE
+            if must_end or child.phase in _MAY_RUN:
                 self._stopping = child.key
                 return [Stop(child.key, is_final)]
         if self._is_closing:
             was_closed, self._is_closed = self._is_closed, True
             return [] if was_closed else [Closed()]
+        if self._run:
+            return []
         while self._starts and self._awaited is None:
-            child = self._starts.popleft()
-            if child.phase is Phase.DOWN:
+            if (skips := skips + 1) > SKIPS_MAX:
+                return [Resume()]
+            child = self._starts.pop()
+            if child.phase is Phase.DOWN or child.phase is Phase.IN_RUN:
                 child.phase = Phase.STARTING
                 self._awaited = child.key
                 delay, cause, restarts = self._pending
@@ -437,3 +535,11 @@ class Children:
             self._is_ready = True
             return [Ready()]
         return []
+
+
+def _rank(child: Child) -> int:
+    return child.rank
+
+
+def _reverse_rank(child: Child) -> int:
+    return -child.rank

@@ -72,4 +72,9 @@ class Closed:
     """Signals that `Children.close` has completed and no child is running."""
 
 
-Directive = Start | Stop | End | Escalate | Ready | Closed
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """Call `Children.resume` in the next loop iteration: the search for the next child to stop or start is long."""
+
+
+Directive = Start | Stop | End | Escalate | Ready | Closed | Resume

@@ -86,7 +86,7 @@ class Lifecycle:
         """Begin to take over the running children of an earlier activation of this actor."""
         children = children_of(cell)
         if children is not None and children.is_listening:
-            self._host.background(self.supervisors.adopt_children(cell, children))
+            self._host.background(self.supervisors.start_children(cell, children))
 
     def started(self, cell: Cell) -> None:
         """Report to its supervisor that a spawned actor is up."""

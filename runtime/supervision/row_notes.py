@@ -27,10 +27,9 @@ class RowNotes:
         self._registry = registry
         self._writing: dict[RowId, asyncio.Task[None]] = {}
 
-    def note(self, spawn_state: SpawnState) -> None:
-        """Write an actor's notes in the background if they have changed."""
-        if _outdated_row(spawn_state):
-            self._host.background(self.write(spawn_state))
+    def note(self, spawn_state: SpawnState) -> asyncio.Task[None] | None:
+        """Write an actor's notes in the background if they have changed; return the task that does."""
+        return self._host.background(self.write(spawn_state)) if _outdated_row(spawn_state) else None
 
     async def write(self, spawn_state: SpawnState) -> None:
         """Write an actor's current notes, and wait until all replicas have them."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Container
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
 from ...actors.supervision import TEMPORARY, Restart
-from ..registry.rows import Notes, Row
+from ..registry.rows import NONE, Notes, Row
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -63,7 +64,7 @@ class SpawnState:
     since: float = 0.0
     row: Row | None = None
     is_declaring: bool = False
-    declared: frozenset[str] = frozenset()
+    declared: Container[str] = frozenset()
     removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
     subscriptions: tuple[str, ...] = ()
@@ -87,6 +88,8 @@ class SpawnState:
     @property
     def notes(self) -> Notes:
         """The part of this state that moves with the actor to another node."""
+        if not (self.removed or self.watching or self.subscriptions):
+            return NONE
         watching = islice((self.watching or {}).items(), WATCHING_MAX)
         removed = self.removed + tuple(SUBSCRIBED + terms for terms in self.subscriptions)
         return Notes(removed, tuple((name, key, hint) for (name, key), hint in watching))

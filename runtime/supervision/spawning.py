@@ -11,7 +11,8 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -29,6 +30,7 @@ from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.ownership import FENCED
+from ..flow.slices import TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import NONE, Row, RowId
 from ..routing.node_calls import NodeCalls
@@ -48,8 +50,8 @@ LOOKUP_GRACE = 0.5
 REPORT_TIMEOUT = 5.0
 """Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
 
-DECLARE_BATCH = 32
-"""The number of declared children whose rows and cells are created together. They still start one at a time."""
+DECLARING_MAX = 256
+"""The number of declared children whose rows and cells are created concurrently. They still start one at a time."""
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -163,30 +165,43 @@ class Spawner:
     async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
         """Start a supervisor's declared children in order, both kept and new ones."""
         children = self._lifecycle.supervisors.ensure_children(parent)
-        specs = specs_of(supervisor)
-        kept = {cast("ActorRef", child): cast("ActorRef", child) for child in children}
+        spawn_state, names = spawn_state_of(parent), set[str]()
+        groups: list[deque[ChildSpec]] = [deque()]
         declared: list[tuple[ActorRef, Restart]] = []
-        spawn_state = spawn_state_of(parent)
+
+        def collect() -> Job:
+            for spec in specs_of(supervisor, names):
+                if isinstance(spec.on or actor_type(spec.props.cls).options.placement, LeastLoaded | Near):
+                    groups.extend((deque([spec]), deque()))  # its placement may depend on its earlier siblings
+                else:
+                    groups[-1].append(spec)
+                yield UPDATE
+
+        async def create(spec: ChildSpec) -> None:
+            if spawn_state is None or not spawn_state.is_removed(spec.name):
+                kind = self._host.kinds.of(actor_type(spec.props.cls))
+                index, ref = len(declared), self._ref(kind, _key_of(parent, spec.name), self._host.node_id)
+                declared.append((ref, spec.restart))
+                declared[index] = await self._declared(parent, spec, ref), spec.restart
+
         if spawn_state is not None:
-            spawn_state.declared, spawn_state.is_declaring = frozenset(spec.name for spec in specs), True
+            spawn_state.is_declaring = True
         try:
-            for batch in _batches(specs):
-                wanted = [spec for spec in batch if spawn_state is None or not spawn_state.is_removed(spec.name)]
-                refs = await _all_of([self._declared(parent, spec, kept) for spec in wanted])
-                declared += [(ref, spec.restart) for ref, spec in zip(refs, wanted, strict=True)]
-            await self._lifecycle.supervisors.take_over(parent, children)
-            self._lifecycle.supervisors.execute(parent, children, children.declare(declared, monotonic()))
+            await run_to_end(collect())
+            if spawn_state is not None:
+                spawn_state.declared = names
+            for group in consume(groups):
+                await _for_each(group, create)
+            await self._lifecycle.supervisors.start_children(parent, children, consume(declared))
         finally:
             if spawn_state is not None:
                 spawn_state.is_declaring = False
 
-    async def _declared(self, parent: Cell, spec: ChildSpec, kept: dict[ActorRef, ActorRef]) -> ActorRef:
-        kind = self._host.kinds.of(actor_type(spec.props.cls))
-        key = _key_of(parent, spec.name)
-        ref = kept.get(self._ref(kind, key, ""))
-        if ref is not None and await self._renew(ref, spec):
-            return ref
-        ref = self._ref(kind, key, self._host.node_id)
+    async def _declared(self, parent: Cell, spec: ChildSpec, ref: ActorRef) -> ActorRef:
+        kind, key = self._host.kinds.named(ref._type_name), ref._key
+        kept = cast("ActorRef | None", self._lifecycle.supervisors.ensure_children(parent).get(ref))
+        if kept is not None and await self._renew(kept, spec):
+            return kept
         where, is_new = await self._create(ref, spec.props, spec.restart, spec.on, parent, is_named=True, is_held=True)
         if not is_new:
             self._add_child(parent, ref, spec.restart, is_up=where is not None and await self._is_up(where, kind, key))
@@ -375,6 +390,8 @@ class Spawner:
 
     async def locate_relative(self, ref: ActorRef, *, afresh: bool = False) -> str:
         """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""
+        if not afresh and ref._node and (known := self._registry.locations.of(ref._type_name, ref._key, ref._node)):
+            return known
         return await self._wait_for_host(ref, self.locate(ref, afresh=afresh), LOOKUP_GRACE)
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
@@ -382,6 +399,14 @@ class Spawner:
         return self._registry.locations.of(ref._type_name, ref._key, ref._node or "") is not None
 
     # ---- on the actor's node ---------------------------------------------------------------------
+
+    def confirm(self, row: Row) -> bool:
+        """Return whether this node already has the actor of a row, or is reporting its end."""
+        known = spawn_state_of(self._host.kinds.named(row.id[0]).cells.get((SPAWNED, row.id[1])))
+        if known is None or known.row is None or known.row.claim != row.claim:
+            return self._ended.get(row.id) == row.claim
+        known.row = row
+        return True
 
     async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader.
@@ -394,9 +419,7 @@ class Spawner:
         kinds, key = self._host.kinds, (SPAWNED, row.path)
         kind = kinds.named(row.type_name)
         inherited = None
-        known = spawn_state_of(kind.cells.get(key))
-        is_running = known is not None and known.row is not None and known.row.claim == row.claim
-        if children is not None and kind.is_here and not is_running:
+        if children is not None and kind.is_here:
             inherited = await self._lifecycle.supervisors.restore_children(kind, key, children)
         while (cell := kind.cells.get(key)) is not None and (
             cell.spawn_state is None
@@ -521,7 +544,10 @@ class Spawner:
         cell.spawn_state = spawn_state
         if spawn_state.parent is None:
             self._lifecycle.supervisors.root.add(cell.me, spawn_state.restart)
-        cell.revive_at(math.inf if spawn_state.is_down else monotonic())
+        if spawn_state.is_down:
+            cell.not_before = math.inf
+        else:
+            cell.revive_at(monotonic())
         return cell
 
     async def _on_has(self, name: str, key: Any) -> bool | None:
@@ -535,25 +561,32 @@ class Spawner:
         return self._host.count()
 
 
-def _batches(specs: list[ChildSpec]) -> Iterator[list[ChildSpec]]:
-    """Group children so that they share round trips to the registry, unless their placement depends on each other."""
-    for start in range(0, len(specs), DECLARE_BATCH):
-        batch = specs[start : start + DECLARE_BATCH]
-        placements = (spec.on or actor_type(spec.props.cls).options.placement for spec in batch)
-        if any(isinstance(placement, LeastLoaded | Near) for placement in placements):
-            yield from ([spec] for spec in batch)
-        else:
-            yield batch
+async def _for_each(specs: deque[ChildSpec], create: Callable[[ChildSpec], Awaitable[None]]) -> None:
+    """Create children concurrently, a few more in each loop iteration, until the first error."""
+    errors: list[BaseException] = []
+    running: set[asyncio.Future[None]] = set()
+    has_ended = asyncio.Event()
 
+    def done(task: asyncio.Future[None]) -> None:
+        running.remove(task)
+        has_ended.set()
+        if (error := asyncio.CancelledError() if task.cancelled() else task.exception()) is not None:
+            errors.append(error)
+            specs.clear()
 
-async def _all_of(spawns: list[Coroutine[Any, Any, ActorRef]]) -> list[ActorRef]:
-    """Run spawns concurrently. If any fail, raise the first error once all have finished."""
-    refs: list[ActorRef] = []
-    for outcome in await asyncio.gather(*spawns, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
-        refs.append(outcome)
-    return refs
+    try:
+        while specs or running:
+            count = min(len(specs), TASKS_PER_SLICE // 2, DECLARING_MAX - len(running))
+            for _ in range(count):
+                running.add(task := asyncio.ensure_future(create(specs.popleft())))
+                task.add_done_callback(done)
+            has_ended.clear()
+            await (asyncio.sleep(0) if count else has_ended.wait())
+    finally:
+        for unfinished in running:
+            unfinished.cancel()
+    if errors:
+        raise errors[0]
 
 
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:

@@ -18,21 +18,24 @@ import asyncio
 import contextlib
 import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
 from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_path
-from ...actors.supervision import Strategy
+from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import RESTARTABLE_REASONS
 from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
+from ..registry.messages import reads_batches
+from ..registry.replicas import BATCH
 from .child_side import ChildSide
 from .children import Children
-from .directives import Closed, Directive, End, Escalate, Ready, Start, Stop
+from .directives import Closed, Directive, End, Escalate, Ready, Resume, Start, Stop
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -82,7 +85,10 @@ class SupervisorSide:
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
         self._child_side = ChildSide(host, system, lifecycle, patience)
+        self._ups: dict[ActorRef, list[Cell]] = {}
+        """The children that have just come up, by their supervisor on another node."""
         system.verbs["report"] = self._on_report
+        system.verbs["report_up"] = self._on_report_up
 
     # ---- at the child's node: sending reports ----------------------------------------------------
 
@@ -91,7 +97,42 @@ class SupervisorSide:
         spawn_state = require_spawn_state(cell)
         spawn_state.is_down = False
         spawn_state.since = monotonic()
-        self._report(cell, "up")
+        if cell in self._child_side.in_run:
+            return
+        parent = spawn_state.parent
+        if parent is None or spawn_state.is_orphan or self._is_here(parent):
+            self._report(cell, "up")
+        elif (cells := self._ups.get(parent)) is not None and len(cells) < BATCH:
+            cells.append(cell)
+        else:
+            cells = self._ups[parent] = [cell]
+            self._host.background(self._report_up(parent, cells))
+
+    async def _report_up(self, parent: ActorRef, cells: list[Cell]) -> None:
+        """Report in one call that children are up. If that does not succeed, each reports by itself."""
+        self._ups.pop(parent, None)
+        cells = [cell for cell in cells if not require_spawn_state(cell).is_down]
+        if (where := self._batch_node(parent)) is not None:
+            names, paths = [cell.kind.name for cell in cells], [cell.key[1] for cell in cells]
+            with contextlib.suppress(CallError):
+                here = self._host.node_id
+                if await self._system.call(where, "report_up", parent._type_name, parent._key, here, names, paths):
+                    return
+        for cell in cells:
+            self._host.background(self._report_to(parent, cell, "up", ""))
+
+    def _node_of(self, ref: ActorRef) -> str | None:
+        """Return the member on which an actor probably runs, without a lookup."""
+        if ref._node is None:
+            return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key)
+        return self._registry.locations.of(ref._type_name, ref._key, ref._node)
+
+    def _batch_node(self, ref: ActorRef) -> str | None:
+        """Return an actor's node if that is a connected peer which takes requests about several actors."""
+        where, here = self._node_of(ref), self._host.node_id
+        if where is None or where == here or not self._system.peers.is_up(where):
+            return None
+        return where if reads_batches(self._host.kinds.members, here, where) else None
 
     def is_down(self, cell: Cell, event: str, why: str) -> None:
         """Report that a spawned actor's activation has ended. The cell is kept until the supervisor decides.
@@ -138,10 +179,10 @@ class SupervisorSide:
             return self._host.background(self._report_to(spawn_state.parent, cell, event, reason))
         if not self._deliver_report(spawn_state.parent, cell.me, event, reason):
             self._move_to_root(cell, event)
-        above = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
-        if event != "gone" or above is None or above.spawn_state is None:
+        if event != "gone":
             return None
-        return self._host.background(self._lifecycle.notes.write(require_spawn_state(above)))
+        above = spawn_state_of(self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key))
+        return None if above is None else self._lifecycle.notes.note(above)
 
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
         spawn_state = require_spawn_state(cell)
@@ -193,6 +234,21 @@ class SupervisorSide:
             await self._lifecycle.notes.write(require_spawn_state(cell))
         return knows
 
+    async def _on_report_up(self, name: str, key: Any, node: str, names: list[str], paths: list[str]) -> bool:
+        """Record that children are up on `node`. Return whether the supervisor is here and knows them all."""
+        kinds = self._host.kinds
+        cell, member = kinds.named(name).cells.get(key), kinds.members.get(node)
+        if (children := children_of(cell)) is None or member is None:
+            return False
+        host, now = member.identity, monotonic()
+        for type_name, path in zip(names, paths, strict=True):
+            child = cast("ActorRef | None", children.get(kinds.ref_by_name(type_name, (SPAWNED, path), node)))
+            if child is None:
+                return False
+            self._registry.locations.learn(type_name, child._key, host)
+            self.execute(cell, children, children.up(child, now))
+        return True
+
     def _deliver_report(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
         """Deliver a report to a local supervisor. Return False if the supervisor does not know the child."""
         cell = self._host.kinds.named(parent._type_name).cells.get(parent._key)
@@ -233,23 +289,22 @@ class SupervisorSide:
                 pass
         self.execute(parent, children, directives)
 
-    def execute(self, parent: Cell | None, children: Children, directives: Iterable[Directive]) -> None:
+    def execute(self, parent: Cell | None, children: Children, directives: list[Directive]) -> None:
         """Execute the directives for a supervisor's children. `parent` is None for the root."""
-        for directive in directives:
+        for directive in directives:  # grows while children stop without waiting
             match directive:
-                case Start(child):
-                    self._start(parent, children, cast("ActorRef", child), directive)
-                case Stop(child, is_final):
-                    ref = cast("ActorRef", child)
-                    reason = self._closing[children][1] if children in self._closing else "stopped"
-                    if reason in _WITH_THE_NODE and children.is_named(ref) and not self._is_here(ref):
-                        self._host.loop.call_soon(
-                            self._handle_event, parent, children, ref, "gone", ""
-                        )  # it keeps running
-                        continue
-                    if not (self._is_here(ref) and children.is_named(ref)):
-                        reason = "stopped"
-                    self._host.background(self._halt(parent, children, ref, reason if is_final else None))
+                case Start():
+                    self._start(parent, children, cast("ActorRef", directive.child), directive)
+                case Stop():
+                    ref = cast("ActorRef", directive.child)
+                    if directive.is_final:
+                        self._stop(parent, children, ref)
+                    elif len(directives) < TASKS_PER_SLICE and self._child_side.halt_now(ref._type_name, ref._key):
+                        directives += children.halted(ref)
+                    else:
+                        self._host.background(self._halt(parent, children, ref))
+                case Resume():
+                    self._host.loop.call_soon(lambda: self.execute(parent, children, children.resume()))
                 case End(child):
                     ref = cast("ActorRef", child)
                     if self._is_here(ref):
@@ -270,8 +325,28 @@ class SupervisorSide:
     def _start(self, parent: Cell | None, children: Children, child: ActorRef, start: Start) -> None:
         cause = cast("ActorRef | None", start.cause)
         rest = (start.delay, cause, start.restarts, start.is_failing)
-        if not self._child_side.revive(child._type_name, child._key, *rest):
+        if self._child_side.revive(child._type_name, child._key, *rest):
+            return
+        if not start.delay and children.awaited is child and (where := self._batch_node(child)) is not None:
+            run = cast("list[ActorRef]", children.begin_run(lambda other: self._node_of(other) == where))
+            self._host.background(self._start_run(parent, children, where, run, rest))
+        else:
             self._host.background(self._start_there(parent, children, child, rest))
+
+    async def _start_run(
+        self, parent: Cell | None, children: Children, where: str, run: list[ActorRef], rest: tuple[Any, ...]
+    ) -> None:
+        _, cause, restarts, _ = rest
+        failed = None if cause is None else [cause._type_name, cause._key[1]]
+        try:
+            up, started = await self._system.call(where, "start_run", *_names_and_paths(run), failed, restarts)
+        except CallError:
+            up = started = 0
+        directives = children.end_run(up, started or 1, monotonic(), is_certain=started > 0)
+        must_repeat = not started and not directives and children.awaited == run[0]
+        self.execute(parent, children, directives)
+        if must_repeat:
+            await self._start_there(parent, children, run[0], rest)
 
     async def _start_there(
         self, parent: Cell | None, children: Children, child: ActorRef, rest: tuple[Any, ...]
@@ -279,14 +354,39 @@ class SupervisorSide:
         if not await self._request(child, "start", *rest):
             self._handle_event(parent, children, child, "gone", "")
 
-    async def _halt(self, parent: Cell | None, children: Children, child: ActorRef, reason: str | None) -> None:
-        """Stop a child, permanently if `reason` is given, and report the result to `Children`."""
-        if reason is not None:
+    def _stop(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
+        """Stop a child permanently. A named child on another node keeps running if only this node is going."""
+        reason = self._closing[children][1] if children in self._closing and children.is_named(child) else "stopped"
+        gone = partial(self._handle_event, parent, children, child, "gone", "")
+
+        async def stop() -> None:
             await self._lifecycle.spawner.stop(child, reason, True)
-            self._handle_event(parent, children, child, "gone", "")
-            return
+            gone()
+
+        if reason in _WITH_THE_NODE and not self._is_here(child):
+            self._host.loop.call_soon(gone)
+        else:
+            self._host.background(stop())
+
+    async def _halt_run(self, children: Children, first: ActorRef) -> bool:
+        """Try to halt a remote child and those that follow it on its node. Return whether the first was halted."""
+        if children.stopping is not first or (where := self._batch_node(first)) is None:
+            return False
+        run = cast("list[ActorRef]", [first, *children.next_stops(lambda other: self._node_of(other) == where)])
+        try:
+            count: int = await self._system.call(where, "halt_run", *_names_and_paths(run))
+        except CallError:
+            return False
+        if children.stopping is first:
+            children.halted_ahead(run[1:count])
+        return count > 0
+
+    async def _halt(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
+        """End a child's activation, and report the result to `Children`."""
         # A child that is lost meanwhile restarts on another node, and must not be halted there.
-        is_kept = await self._request(child, "halt", is_obsolete=lambda: children.stopping != child)
+        is_kept = await self._halt_run(children, child) or await self._request(
+            child, "halt", is_obsolete=lambda: children.stopping != child
+        )
         if is_kept and children.stopping != child and child in children and not children.is_closing:
             self._start(parent, children, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
         elif is_kept or children.stopping == child:
@@ -334,17 +434,32 @@ class SupervisorSide:
         name_of = partial(_name_after, f"{spawned_path(parent)}/")
         return Children(kind.actor.options.supervision, self._rng, declares=declares, name_of=name_of)
 
-    async def adopt_children(self, parent: Cell, children: Children) -> None:
-        """Resume supervising the undeclared children that an actor found at its start."""
-        await self.take_over(parent, children)
-        if children.is_listening:  # false if the parent is already stopping
-            self.execute(parent, children, children.declare((), monotonic()))
+    async def start_children(
+        self, parent: Cell, children: Children, declared: Iterable[tuple[ActorRef, Restart]] = ()
+    ) -> None:
+        """Take over the children that an actor found at its start, and start them together with the declared ones."""
+        await self._take_over(parent, children)
 
-    async def take_over(self, parent: Cell, children: Children) -> None:
+        def arrange() -> Job:
+            steps = children.arrange(declared)
+            while children.is_listening:  # false if the parent is already stopping
+                try:
+                    end = next(steps)
+                except StopIteration:
+                    self.execute(parent, children, children.start_all(monotonic()))
+                    return
+                if end is not None:
+                    self.execute(parent, children, [end])
+                yield 2 * CHECK if end is None else 2 * TASK
+
+        await run_to_end(arrange())
+
+    async def _take_over(self, parent: Cell, children: Children) -> None:
         """Query the actual state of the children that a starting supervisor has inherited."""
-        refs = cast("list[ActorRef]", list(children))
-        for start in range(0, len(refs), TASKS_PER_SLICE):
-            await asyncio.gather(*(self._learn(parent, children, ref) for ref in refs[start : start + TASKS_PER_SLICE]))
+        refs = cast("Iterator[ActorRef]", iter(children))
+        while batch := list(islice(refs, TASKS_PER_SLICE)):
+            queries = [self._learn(parent, children, ref) for ref in batch if children.is_started(ref)]
+            await (asyncio.gather(*queries) if queries else asyncio.sleep(0))
 
     async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
         while children.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
@@ -418,16 +533,16 @@ class SupervisorSide:
 
     def view_changed(self) -> None:
         """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        self._host.run_in_slices(self._review(self._registry.locations.view_changed()))
+        self._host.run_in_slices(self._review())
 
-    def _review(self, lost: set[tuple[str, Any]]) -> Job:
+    def _review(self) -> Job:
         locations = self._registry.locations
         for cell in self._host.walk():
             children = cell.children
             for ref in cast("Iterable[ActorRef]", children or ()):
                 name, key = ref._type_name, ref._key
-                # A lost child's ref may still name a member. Only a location learned since the view counts for it.
-                is_away = locations.of(name, key, "" if (name, key) in lost else ref._node or "") is None
+                # A lost child's ref may still name a member. So the ref counts only if nothing else is known.
+                is_away = locations.of(name, key, "" if locations.was_learned(name, key) else ref._node or "") is None
                 if is_away and cell.children is children:
                     self.away(cell, ref)
                 yield TASK if is_away else CHECK
@@ -450,6 +565,10 @@ class SupervisorSide:
             host, reason = await self._registry.find(child._type_name, child._key)
         if host is None:
             self._handle_event(parent, children, child, "gone", reason or "lost")
+
+
+def _names_and_paths(refs: list[ActorRef]) -> tuple[list[str], list[str]]:
+    return [ref._type_name for ref in refs], [ref._key[1] for ref in refs]
 
 
 def _name_after(prefix: str, child: ActorRef) -> str:

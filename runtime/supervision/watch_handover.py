@@ -23,6 +23,7 @@ from ringcast.values import dataclass
 
 from ...discovery.member import Identity, View
 from ...discovery.partitions.ring import key_hash, partition_of
+from ..flow.slices import CHECK, TASK, Job, consume
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -37,7 +38,7 @@ BACKUPS = 2
 RETRY_DELAY = 0.5
 """Seconds until an unanswered request is retried; also the delay between the first and the second backup."""
 
-BATCH = 200
+BATCH = 50
 """The most records in one message."""
 
 Target = tuple[str, Any]
@@ -140,8 +141,9 @@ class WatchHandover:
 
     async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
         """Send records to a backup, and retry while it is a member and the records are current."""
-        sent, batch = 0, records[:BATCH]
+        sent = 0
         while sent < len(records):
+            batch = [one for one in records[sent : sent + BATCH] if self._made.get(one.id) == one]
             member = self._host.kinds.members.get(backup[0])
             if member is None or member.identity != backup:
                 return  # `view_changed` chooses a replacement
@@ -153,7 +155,6 @@ class WatchHandover:
                 await self._host.wait_for_view(RETRY_DELAY)
             else:
                 sent += BATCH
-            batch = [record for record in records[sent : sent + BATCH] if self._made.get(record.id) == record]
 
     # ---- a backup node ---------------------------------------------------------------------------
 
@@ -202,17 +203,29 @@ class WatchHandover:
 
     def view_changed(self, view: View) -> None:
         """Update the backups of this node's records, and hand over the watches of lost nodes."""
-        runs = {member.identity for member in view.members}
+        self._host.run_in_slices(self._update_backups())
+        self._host.run_in_slices(self._hand_over_lost(view))
+
+    def _update_backups(self) -> Job:
         updates: dict[Identity, list[WatchRecord]] = {}
-        for record in list(self._made.values()):
-            now = self._with_backups(record)
-            if now.backups != record.backups:
+        for watch_id in consume(list(self._made)):
+            record = self._made.get(watch_id)
+            if record is not None and (now := self._with_backups(record)).backups != record.backups:
                 self._replace(now)
                 for backup in now.backups:
                     updates.setdefault(backup, []).append(now)
+            yield TASK
         for backup, records in updates.items():
             self._host.background(self._send(backup, records))
-        for record in self._kept.values():
-            if record.run not in runs and record.id not in self._handing:
-                self._handing.add(record.id)
+
+    def _hand_over_lost(self, view: View) -> Job:
+        runs = {member.identity for member in view.members}
+        for watch_id in consume(list(self._kept)):
+            if self._host.kinds.view is not view:
+                return  # the next view has its own job
+            record = self._kept.get(watch_id)
+            if record is not None and record.run not in runs and watch_id not in self._handing:
+                self._handing.add(watch_id)
                 self._host.background(self._hand_to_owner(record, runs))
+                yield 3 * TASK
+            yield CHECK

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
+from ..flow.slices import CHECK, TASK, Job, consume
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -35,6 +36,8 @@ class WatchedSide:
         self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
+        self._notices = 0
+        """The number of ended actors whose watchers are still being notified."""
         self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
         """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
         system.verbs["watch"] = self._on_watch
@@ -73,11 +76,24 @@ class WatchedSide:
 
     def ended(self, name: str, key: Any, reason: str) -> None:
         """Notify the watchers of a local actor that has ended permanently."""
-        for node, number in sorted(self._watchers.pop((name, key), {})):
+        if watches := self._watchers.pop((name, key), None):
+            self._notices += 1
+            self._host.run_in_slices(self._notify(watches, reason))
+
+    @property
+    def is_clear(self) -> bool:
+        """Whether all notices have been sent."""
+        return not self._notices
+
+    def _notify(self, watches: dict[tuple[str, int], Identity | None], reason: str) -> Job:
+        for node, number in consume(list(watches)):
+            del watches[node, number]
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
                 self._system.post(node, "ended", number, reason)
             elif not (end := self._polled_ends.setdefault((node, number), self._host.loop.create_future())).done():
                 end.set_result(reason)
+            yield TASK
+        self._notices -= 1
 
     def moved(self, name: str, key: Any) -> None:
         """Drop the watches on a moving actor. The watchers register again once this node has left."""
@@ -97,9 +113,20 @@ class WatchedSide:
 
     def view_changed(self, view: View) -> None:
         """Drop the watches held by nodes that are no longer in the view."""
+        self._host.run_in_slices(self._review(view))
+
+    def _review(self, view: View) -> Job:
         runs, ids = {member.identity for member in view.members}, {member.id for member in view.members}
-        for target, watchers in list(self._watchers.items()):
-            for watch, run in list(watchers.items()):
-                if watch[0] not in ids or (run is not None and run not in runs):
+        for target in consume(list(self._watchers)):
+            watchers = self._watchers.get(target, {})
+            for watch in consume(list(watchers)):
+                if self._host.kinds.view is not view:
+                    return  # the next view has its own review
+                if watch[0] not in ids or ((run := watchers.get(watch)) is not None and run not in runs):
                     self._forget(target, watch)
-        self._polled_ends = {watch: end for watch, end in self._polled_ends.items() if watch[0] in ids}
+                yield CHECK
+            yield CHECK
+        for watch in consume(list(self._polled_ends)):
+            if watch[0] not in self._host.kinds.members:
+                self._polled_ends.pop(watch, None)
+            yield CHECK

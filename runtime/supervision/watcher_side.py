@@ -215,7 +215,7 @@ class WatcherSide:
                 self._fire(number, reason)
 
     async def _back_up(self, number: int, watch: Watch) -> None:
-        if watch.has_keyed_watcher and watch.watcher is not None and number in self._watches:
+        if watch.has_keyed_watcher and watch.watcher is not None and self._current(number):
             await self._lifecycle.handover.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
 
     def _seek(self, watch: Watch, number: int) -> asyncio.Task[None]:
@@ -260,7 +260,7 @@ class WatcherSide:
         self._fire(number, reason)
 
     def _fire(self, number: int, reason: str) -> None:
-        watch = self._watches.get(number)
+        watch = self._current(number)
         if watch is None or watch.reason is not None:
             return
         watch.reason = reason
@@ -314,11 +314,27 @@ class WatcherSide:
         """Drop the watches of a removed activation. A keyed watcher that goes idle or moves keeps its watches."""
         if cell.spawn_state is None and reason not in ("stopped", "ended"):
             return
-        for number in list(self._by_watcher.get((cell.kind.name, cell.key), {}).values()):
+        watcher = cell.kind.name, cell.key
+        if numbers := self._by_watcher.pop(watcher, None):
+            self._host.run_in_slices(self._release(watcher, numbers, reason))
+
+    def _release(self, watcher: Target, numbers: dict[Target, int], reason: str) -> Job:
+        while numbers:
+            target, number = numbers.popitem()
+            if target not in self._by_watcher.get(watcher, ()):  # a new activation may watch it again
+                self._lifecycle.handover.withdraw(watcher, target)
             if reason == FENCED:
                 self._drop(number)
             else:
                 self._forget(number)
+            yield TASK
+
+    def _current(self, number: int) -> Watch | None:
+        """Return a watch, unless it has ended or only waits for `_release`."""
+        watch = self._watches.get(number)
+        if watch is None or watch.watcher is None:
+            return watch
+        return watch if self._by_watcher.get(watch.watcher, {}).get(watch.target) == number else None
 
     def fenced(self) -> None:
         """Handle the end of this incarnation: drop actors' watches, and mark the others for registering again."""
@@ -342,7 +358,7 @@ class WatcherSide:
 
     def _review_watches(self, numbers: list[int], runs: set[Identity]) -> Job:
         for number in numbers:
-            watch = self._watches.get(number)
+            watch = self._current(number)
             if watch is not None and watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
                 self._hand_over(number, watch)
                 yield TASK
@@ -350,7 +366,7 @@ class WatcherSide:
 
     def _follow_target(self, number: int, runs: set[Identity]) -> bool:
         """Fire a watch or register it again if its target is lost or has moved; return whether it has."""
-        watch, kinds = self._watches.get(number), self._host.kinds
+        watch, kinds = self._current(number), self._host.kinds
         if watch is None or watch.seeking is not None or watch.reason is not None:
             return False  # it has ended, or a lookup or a notice is already in progress
         name, key = watch.target
@@ -390,7 +406,7 @@ class WatcherSide:
         assert watch.watcher is not None, "only the watches of actors move"
         host = None if watch.host is None else [*watch.host]
         parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
-        while number in self._watches and not self._is_owned(watch):
+        while self._current(number) and not self._is_owned(watch):
             owner, reason = self._owner(watch.watcher), watch.reason
             try:
                 if (
@@ -407,7 +423,7 @@ class WatcherSide:
                 self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
             await self._host.wait_for_view(RETRY_DELAY)
         watch.is_handed = False
-        if number in self._watches and watch.reason is not None:
+        if self._current(number) and watch.reason is not None:
             self._notify(number, watch, watch.reason)
 
     async def _on_rewatch(
@@ -459,5 +475,7 @@ class WatcherSide:
         """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
         end = monotonic() + seconds
         await run_to_end(self._review)
+        while not self._lifecycle.watched.is_clear and monotonic() < end:
+            await self._host.wait_for_view(STALE_DELAY)
         while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, RETRY_DELAY))

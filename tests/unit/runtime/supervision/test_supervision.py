@@ -691,7 +691,7 @@ def test_children_returning_none_is_a_type_error() -> None:
             """Return nothing."""
 
     with pytest.raises(TypeError, match="returned None; it returns a list of ChildSpec"):
-        specs_of(Forgets())
+        list(specs_of(Forgets(), set()))
 
 
 async def test_supervise_checks_what_it_is_given(here: Place) -> None:

@@ -1,0 +1,75 @@
+"""`Children` keeps its order when several children start or stop for one request."""
+
+from __future__ import annotations
+
+import random
+
+from ringcast import PERMANENT, Backoff, OneForAll
+from ringcast.runtime.supervision.children import SKIPS_MAX, Children
+from ringcast.runtime.supervision.directives import Closed, Ready, Resume, Start, Stop
+
+
+def declared(count: int) -> Children:
+    children = Children(OneForAll(backoff=Backoff(first=0, limit=0)), random.Random(0))
+    assert children.declare([(number, PERMANENT) for number in range(count)], 0) == [Start(0, 0, None, 0)]
+    return children
+
+
+def in_a_run() -> Children:
+    children = declared(5)
+    assert children.begin_run(lambda child: child != 3) == [0, 1, 2]
+    return children
+
+
+def test_starts_continue_where_a_run_ended() -> None:
+    assert in_a_run().end_run(3, 3, 0) == [Start(3, 0, None, 0)]
+    assert in_a_run().end_run(1, 1, 0) == [Start(1, 0, None, 0)]
+
+
+def test_a_slow_child_of_a_run_is_awaited() -> None:
+    children = in_a_run()
+    assert children.end_run(1, 2, 0) == []
+    assert children.up(1, 0) == [Start(2, 0, None, 0)]
+
+
+def test_reports_may_overtake_the_result_of_a_run() -> None:
+    children = in_a_run()
+    assert children.up(1, 0) == children.gone(0) == []
+    assert children.end_run(1, 2, 0) == [Start(2, 0, None, 0)]
+
+
+def test_a_failure_during_a_run_stops_all_that_may_have_started() -> None:
+    children = in_a_run()
+    assert children.failed(0, 0) == [Stop(2, False)]
+    assert children.end_run(1, 2, 0) == []
+    assert children.halted(2) == [Stop(1, False)]
+    assert children.halted(1) == [Start(0, 0, 0, 1)]
+
+
+def test_the_children_of_an_unanswered_run_are_started_or_stopped_again() -> None:
+    children = in_a_run()
+    assert children.end_run(0, 1, 0, is_certain=False) == []
+    assert children.up(0, 0) == [Start(1, 0, None, 0)]
+    assert children.close(is_final=False) == [Stop(2, False)]
+
+
+def test_children_that_were_halted_ahead_get_no_stop() -> None:
+    children = declared(5)
+    children.begin_run(lambda _: True)
+    assert children.end_run(5, 5, 0) == [Ready()]
+    assert children.failed(0, 0) == [Stop(4, False)]
+    assert children.next_stops(lambda _: True) == [3, 2, 1]
+    children.gone(2)
+    children.halted_ahead([3, 2])
+    assert children.halted(4) == [Stop(1, False)]
+
+
+def test_long_searches_are_resumed() -> None:
+    children = declared(SKIPS_MAX + 5)
+    for number in range(1, SKIPS_MAX + 5):
+        children.moved(number)
+    assert children.up(0, 0) == [Resume()]
+    assert children.resume() == [Ready()]
+    assert children.close(is_final=False) == [Resume()]
+    assert children.resume() == [Stop(0, False)]
+    assert children.halted(0) == [Closed()]
