@@ -2,6 +2,9 @@
 
 The ring places the children, so about half run on each node. Each has an argument and an `on_start`. A measurement ends
 when all children have started.
+
+Children stop and start strictly in order, so control passes to the other node after every second child. A restart
+therefore takes one round trip per two children; the last row shows what as many remote asks take.
 """
 
 from __future__ import annotations
@@ -86,7 +89,8 @@ async def drive(cluster: str, seed: str, scale: float) -> None:
     """Report the seconds per child of each workload."""
     in_turn, declared, children = (max(int(count * scale), 10) for count in (IN_TURN, DECLARED, CHILDREN))
     async with Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", labels={"side": "here"}) as node:
-        watch = Stopwatch([await node.spawn(props(Gauge), on=Labels(side=side)) for side in SIDES])
+        gauges = [await node.spawn(props(Gauge), on=Labels(side=side)) for side in SIDES]
+        watch = Stopwatch(gauges)
         await tell((await node.spawn(props(Crew, 0))).hire, in_turn, 1)
         each = [await watch.lap(in_turn) / in_turn]
         await node.spawn(props(Crew, declared))
@@ -96,6 +100,9 @@ async def drive(cluster: str, seed: str, scale: float) -> None:
         each.append(await watch.lap(children) / children)
         await tell((await crew.child("0")).trip)
         each.append(await watch.lap(children) / children)
+        for _ in range(declared // 2):
+            await gauges[1].starts()
+        each.append(await watch.lap(0) / declared)
         ready(" ".join(map(str, each)))
         await asyncio.Event().wait()
 
@@ -108,11 +115,12 @@ def one_round(scale: float) -> list[float]:
 
 def measure(rounds: int, scale: float) -> Iterable[Comparison]:
     taken = [one_round(scale) for _ in range(rounds)]
-    in_turn, declared, at_once, restart = map(statistics.median, zip(*taken, strict=True))
+    in_turn, declared, at_once, restart, trips = map(statistics.median, zip(*taken, strict=True))
     yield Comparison(f"add_child, {IN_FLIGHT} in flight", "/s", 1 / at_once, at_least=20_000)
     yield Comparison("add_child, one after the other", "/s", 1 / in_turn)
     yield Comparison("declared children, started in order", "/s", 1 / declared, at_least=20_000)
     yield Comparison(f"OneForAll restart, per {CHILDREN:,} children", "s", restart * CHILDREN, at_most=10)
+    yield Comparison("the same", "s", restart * CHILDREN, "its round trips as asks", trips * CHILDREN)
 
 
 if __name__ == "__main__":

@@ -92,7 +92,7 @@ class Registry:
         self.hosts = HostChoice(host, system, self._leader, self._execute, self.locate)
         self.starts = Starts(host, system, self._leader, self._execute, self._classes)
         self._server = Server(host, system, self._leader, self._execute, self._classes, self.hosts)
-        self._requests = Requests(host, system, self._leader.replicas, self._server)
+        self.requests = Requests(host, system, self._leader.replicas, self._server)
         system.verbs["register"] = self._on_messages
 
     # ---- views -----------------------------------------------------------------------------------
@@ -183,7 +183,7 @@ class Registry:
 
     def stop(self) -> None:
         """Cancel the timers, and fail the pending requests."""
-        self._requests.stop()
+        self.requests.stop()
         for timer in (self._timer, self._connect_timer):
             if timer is not None:
                 timer.cancel()
@@ -292,7 +292,7 @@ class Registry:
                 named actor again then finds it; an unnamed actor is stopped.
         """
         try:
-            reply = await self._requests.ask("claim", requested.id, [requested, is_held], self._system.timeout)
+            reply = await self.requests.ask("claim", requested.id, [requested, is_held])
         except TimeoutError:
             what = display(requested.type_name, (SPAWNED, requested.path))
             if not requested.is_named:
@@ -344,7 +344,7 @@ class Registry:
         With `or_end`, an actor that is waiting for a host is ended permanently.
         """
         row_id = name, str(key[1])
-        reply = await self._requests.ask("where", row_id, [[*row_id], or_end])
+        reply = await self.requests.ask("where", row_id, [[*row_id], or_end])
         if reply[0] == "gone":
             return None, reply[1]
         host = reply[1], reply[2]
@@ -379,13 +379,13 @@ class Registry:
     async def ended(self, row_id: RowId, host: Identity, reason: str) -> None:
         """Report the permanent end of a local actor, and wait until all replicas have it."""
         if self._may_update(row_id):
-            await self._requests.ask("row_ended", row_id, [[*row_id], [*host], reason])
+            await self.requests.ask("row_ended", row_id, [[*row_id], [*host], reason])
 
     async def released(self, row_id: RowId, host: Identity) -> None:
         """Hand over an actor that this leaving node has stopped, and wait until it is on its new host."""
         if not self._may_update(row_id):
             return
-        reply = await self._requests.ask("row_released", row_id, [[*row_id], [*host]])
+        reply = await self.requests.ask("row_released", row_id, [[*row_id], [*host]])
         if reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
@@ -393,7 +393,7 @@ class Registry:
         """Store a local actor's notes in its row. Return False if `host` may no longer write them."""
         if not self._may_update(row_id):
             return False
-        reply = await self._requests.ask("row_noted", row_id, [[*row_id], [*host], notes.to_wire()])
+        reply = await self.requests.ask("row_noted", row_id, [[*row_id], [*host], notes.to_wire()])
         return bool(reply[0] == "noted")
 
     def _may_update(self, row_id: RowId) -> bool:

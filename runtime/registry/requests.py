@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.ref import SPAWNED, display
-from ..flow.slices import TASK, Job
+from ..flow.slices import TASK, TASKS_PER_SLICE, Job
 from .messages import reads_batches
 from .replicas import Replicas
 from .rows import RowId, partition_of_path, row_from_wire, rows_to_wire
@@ -51,32 +53,51 @@ class Requests:
         self._unsent: deque[Request] = deque()
         self._in_flight: dict[str, list[Request]] = {}
         self._unanswered: dict[asyncio.Future[list[Any]], None] = {}
+        self._claims: dict[asyncio.Future[list[Any]], tuple[float, RowId]] = {}
+        """The deadline and row of each pending claim, earliest first. They share one timer."""
+        self._timer: asyncio.TimerHandle | None = None
         self._wakeups = WorkQueue(host)
         system.verbs["row_replies"] = self._on_early_replies
 
-    async def ask(self, verb: str, row_id: RowId, args: list[Any], seconds: float | None = None) -> list[Any]:
+    async def ask(self, verb: str, row_id: RowId, args: list[Any]) -> list[Any]:
         """Return the reply of a row's leader.
 
         Raises:
-            TimeoutError: After `seconds`.
+            TimeoutError: If a claim has no reply within the ask timeout.
             Unreachable: If this node's credential does not allow the request.
             NodeStopped: If this node stops.
         """
         if self._host.ended is not None:
             raise self._stopped()
         reply: asyncio.Future[list[Any]] = self._host.loop.create_future()
-        timer = None if seconds is None else self._host.loop.call_later(seconds, _fail, reply, TimeoutError)
+        if verb == "claim":
+            self._claims[reply] = monotonic() + self._system.timeout, row_id
+            self._timer = self._timer or self._host.loop.call_later(self._system.timeout, self._expire_claims)
         self._unanswered[reply] = None
         self._queue((verb, row_id, args, reply))
         try:
             return await reply
         finally:
             del self._unanswered[reply]
-            if timer is not None:
-                timer.cancel()
+            self._claims.pop(reply, None)
+
+    def _expire_claims(self) -> None:
+        self._timer, now = None, monotonic()
+        for count, (reply, (deadline, _)) in enumerate(self._claims.items()):
+            if deadline > now or count == TASKS_PER_SLICE:
+                self._timer = self._host.loop.call_later(max(deadline - now, 0.001), self._expire_claims)
+                return
+            _fail(reply, TimeoutError())
+
+    def fail_claims(self, error_for: Callable[[RowId], Exception]) -> None:
+        """Fail the pending claims."""
+        for reply, (_, row_id) in self._claims.items():
+            _fail(reply, error_for(row_id))
 
     def stop(self) -> None:
         """Fail the pending requests."""
+        if self._timer is not None:
+            self._timer.cancel()
         for reply in self._unanswered:
             _fail(reply, self._stopped())
 
@@ -185,6 +206,6 @@ def _resolve(answered: list[tuple[Request, list[Any]]]) -> Job:
             yield TASK // 2
 
 
-def _fail(reply: asyncio.Future[Any], error: Exception | type[Exception]) -> None:
+def _fail(reply: asyncio.Future[Any], error: Exception) -> None:
     if not reply.done():
         reply.set_exception(error)

@@ -171,7 +171,7 @@ def rows_from_wire(parts: Any) -> list[Row]:
     shared, cells = [row_from_wire(row) for row in parts["shared"]], iter(parts["cells"])
     rows: list[Row] = []
     for spec, number, path, claim, view, count in zip(parts["specs"], cells, cells, cells, cells, cells, strict=True):
-        like = shared[number]
+        like = shared[int(number)]
         fixed = (like.id[0], path), spec, like.restart, like.parent, like.is_named, like.is_local, claim
         rows.append(Row(*fixed, like.host, (view, count), like.ended, like.notes))
     return rows

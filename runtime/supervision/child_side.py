@@ -205,6 +205,7 @@ class ChildSide:
             return None
         cell.retire(reason)
         if is_supervised:
+            require_spawn_state(cell).is_stopped_by_parent = True
             self._cancel_turns_later(cell)
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)

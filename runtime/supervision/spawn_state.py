@@ -37,6 +37,7 @@ class SpawnState:
         event: The report event for going down: `failed`, `ended` or `halted`.
         is_taken_over: Whether a new activation of the supervisor already knows `event`, and needs no report.
         is_over: Whether the supervisor has decided against a restart.
+        is_stopped_by_parent: Whether the supervisor is stopping the actor permanently, as one of its children in turn.
         why: The human-readable reason why the last activation ended.
         restarts: The number of restarts.
         is_failing: Whether the actor exceeded the root's intensity and is retried at the maximum backoff.
@@ -58,13 +59,14 @@ class SpawnState:
     event: str = "halted"
     is_taken_over: bool = False
     is_over: bool = False
+    is_stopped_by_parent: bool = False
     why: str = ""
     restarts: int = 0
     is_failing: bool = False
     since: float = 0.0
     row: Row | None = None
     is_declaring: bool = False
-    declared: Container[str] = frozenset()
+    declared: Container[str] = ()
     removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
     subscriptions: tuple[str, ...] = ()

@@ -9,6 +9,7 @@ leader keeps names unique. Only an unnamed, node-local actor has no row.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 import os
 from collections import deque
@@ -50,6 +51,10 @@ LOOKUP_GRACE = 0.5
 REPORT_TIMEOUT = 5.0
 """Seconds that `stop` waits for the registry and the supervisor to acknowledge an actor's end."""
 
+END_BURST = 100
+END_LINGER = 0.005
+"""Once supervisors have stopped `END_BURST` children in a row, their ends are reported together, at this interval."""
+
 DECLARING_MAX = 256
 """The number of declared children whose rows and cells are created concurrently. They still start one at a time."""
 
@@ -74,9 +79,13 @@ class Spawner:
         self._ended: dict[RowId, str] = {}
         """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
+        self._claims = itertools.count()
+        self._end_batch: asyncio.Event | None = None
+        self._burst = 0, -math.inf
+        """The number of children that supervisors have stopped in quick succession, and the time of the last."""
         self._last_parent: ActorRef | None = None
-        self._host_waits: dict[asyncio.Timeout, float] = {}
-        """The timeout and grace of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
+        self._host_waits: dict[asyncio.Timeout, None] = {}
+        """The timeout of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
         system.verbs["renew"] = self._on_renew
         system.verbs["has"] = self._on_has
         system.verbs["load"] = self._on_load
@@ -251,20 +260,20 @@ class Spawner:
                 packed = self._host.codec.with_scripts().pack([list(args), kwargs])
             except CodecError:
                 raise self._cannot_travel(props) from None
-        parent_ref = None if parent is None else parent.me
+        parent_id = None if parent is None else (parent.kind.name, parent.key)
         me = self._registry.me
         assert me is not None, "a running node is in its own view"
         if is_local and not is_named:
-            self._start(kind, ref._key, SpawnState(args, kwargs, restart, parent_ref, is_down=is_held))
+            self._start(kind, ref._key, SpawnState(args, kwargs, restart, self._parent_ref(parent_id), is_down=is_held))
             return me[0], True
         row = Row(
             (kind.name, ref._key[1]),
             self._host.codec.pack([packed, placement_to_wire(placement)]),
             restart,
-            None if parent_ref is None else (parent_ref._type_name, parent_ref._key),
+            parent_id,
             is_named,
             is_local,
-            os.urandom(16).hex(),
+            f"{me[0]} {me[1]:x} {next(self._claims):x}",
             me if is_local else None,
             (0, 0),
         )
@@ -272,38 +281,39 @@ class Spawner:
             self._local_arguments[row.claim] = args, kwargs
         try:
             while True:
-                where, is_new = await self._wait_for_host(ref, self._registry.claim(row, is_held=is_held))
+                if self._is_last():
+                    raise self._no_host(kind.name, ref._key)
+                where, is_new = await self._registry.claim(row, is_held=is_held)
                 if where is None or is_new or await self._is_there(where[0], kind, ref._key):
                     return None if where is None else where[0], is_new
                 await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has ended
         finally:
             self._local_arguments.pop(row.claim, None)
 
-    async def _wait_for_host(self, ref: ActorRef, request: Awaitable[T], grace: float = 0.0) -> T:
+    async def _wait_for_host(self, ref: ActorRef, request: Awaitable[T]) -> T:
         """Await a registry request that needs the actor to have a host, in a way that `refuse_spawns` can interrupt.
 
         Raises:
-            NodeStopped: After `grace` seconds, once this node is leaving and no other member remains.
+            NodeStopped: After `LOOKUP_GRACE` seconds, once this node is leaving and no other member remains.
         """
         limit = asyncio.timeout(None)
         try:
             async with limit:
-                self._host_waits[limit] = grace
+                self._host_waits[limit] = None
                 if self._is_last():
-                    limit.reschedule(self._host.loop.time() + grace)
+                    limit.reschedule(self._host.loop.time() + LOOKUP_GRACE)
                 return await request
         except TimeoutError:
             if not limit.expired():
                 raise
-            what, node = display(ref._type_name, ref._key), self._host.node_id
-            raise NodeStopped(
-                f"{what} was not started: node {node} leaves, and there is no other that could run it",
-                certainty=NOT_SENT,
-                actor=what,
-                node=node,
-            ) from None
+            raise self._no_host(ref._type_name, ref._key) from None
         finally:
             self._host_waits.pop(limit, None)
+
+    def _no_host(self, name: str, key: Any) -> NodeStopped:
+        what, node = display(name, key), self._host.node_id
+        why = f"{what} was not started: node {node} leaves, and there is no other that could run it"
+        return NodeStopped(why, certainty=NOT_SENT, actor=what, node=node)
 
     def _is_last(self) -> bool:
         """Return whether this node is leaving and no member can take over its actors."""
@@ -311,10 +321,11 @@ class Spawner:
 
     def refuse_spawns(self) -> None:
         """Fail the pending spawns and supervisors' lookups if this node is leaving and no other member remains."""
-        if self._host_waits and self._is_last():
-            for limit, grace in self._host_waits.items():
+        if self._is_last():
+            self._registry.requests.fail_claims(lambda row_id: self._no_host(row_id[0], (SPAWNED, row_id[1])))
+            for limit in self._host_waits:
                 if limit.when() is None:
-                    limit.reschedule(self._host.loop.time() + grace)
+                    limit.reschedule(self._host.loop.time() + LOOKUP_GRACE)
 
     async def _is_there(self, where: str, kind: Kind, key: Any) -> bool:
         try:
@@ -392,7 +403,7 @@ class Spawner:
         """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""
         if not afresh and ref._node and (known := self._registry.locations.of(ref._type_name, ref._key, ref._node)):
             return known
-        return await self._wait_for_host(ref, self.locate(ref, afresh=afresh), LOOKUP_GRACE)
+        return await self._wait_for_host(ref, self.locate(ref, afresh=afresh))
 
     def is_elsewhere(self, ref: ActorRef) -> bool:
         """Return whether a spawned actor's last known location is a current member."""
@@ -437,18 +448,20 @@ class Spawner:
         args, kwargs = self._local_arguments.get(row.claim) or self._host.codec.unpack(
             self._host.codec.unpack(row.spec)[0]
         )
-        spawn_state = SpawnState(tuple(args), kwargs, row.restart, self._parent_of(row), is_down=is_held, row=row)
+        spawn_state = SpawnState(
+            tuple(args), kwargs, row.restart, self._parent_ref(row.parent), is_down=is_held, row=row
+        )
         cell = self._start(kind, key, spawn_state)
         cell.children = inherited or None
         if row.notes is not NONE:
             spawn_state.notes = row.notes
             self._lifecycle.watchers.resume(cell)
 
-    def _parent_of(self, row: Row) -> ActorRef | None:
-        """Return the ref of a row's parent. Consecutive siblings share one."""
-        if row.parent is None:
+    def _parent_ref(self, parent: tuple[str, Any] | None) -> ActorRef | None:
+        """Return the ref for a parent's class name and key. Consecutive siblings share one."""
+        if parent is None:
             return None
-        name, key = row.parent
+        name, key = parent
         ref = self._last_parent
         if ref is None or ref._key != key or ref._type_name != name:
             hint = self._host.node_id if is_spawned(key) else None
@@ -485,9 +498,26 @@ class Spawner:
         self._lifecycle.watched.ended(name, key, reason)
         if spawn_state.row is not None and reason != FENCED and me is not None:
             self._ended[spawn_state.row.id] = spawn_state.row.claim
-            self._report(spawn_state.row, self._end(spawn_state.row, me, reason, told))
+            batch = self._batch_for_end() if spawn_state.is_stopped_by_parent else None
+            self._report(spawn_state.row, self._end(spawn_state.row, me, reason, told, batch))
 
-    async def _end(self, row: Row, me: Identity, reason: str, told: asyncio.Task[None] | None) -> None:
+    def _batch_for_end(self) -> asyncio.Event | None:
+        """Return the event that an end waits for before it goes to the registry, if it is part of a burst."""
+        (count, last), now = self._burst, monotonic()
+        count = count + 1 if now - last < 10 * END_LINGER else 1
+        self._burst = count, now
+        if count <= END_BURST:
+            return None
+        if self._end_batch is None or self._end_batch.is_set():
+            self._end_batch = asyncio.Event()
+            self._host.loop.call_later(END_LINGER, self._end_batch.set)
+        return self._end_batch
+
+    async def _end(
+        self, row: Row, me: Identity, reason: str, told: asyncio.Task[None] | None, batch: asyncio.Event | None
+    ) -> None:
+        if batch is not None:
+            await batch.wait()
         await self._registry.ended(row.id, me, reason)
         if self._ended.get(row.id) == row.claim:
             del self._ended[row.id]
@@ -591,5 +621,5 @@ async def _for_each(specs: deque[ChildSpec], create: Callable[[ChildSpec], Await
 
 def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:
     """Return the key of a spawned actor, built from its parent's path and its own name."""
-    above = spawned_path(None if parent is None else parent.me)
+    above = "" if parent is None else spawned_path(parent.me) if parent.spawn_state is None else parent.key[1]
     return SPAWNED, f"{above}/{name if name is not None else os.urandom(6).hex()}"

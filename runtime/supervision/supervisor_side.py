@@ -30,7 +30,7 @@ from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_pat
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.ownership import RESTARTABLE_REASONS
-from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
+from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, run_to_end
 from ..registry.messages import reads_batches
 from ..registry.replicas import BATCH
 from .child_side import ChildSide
@@ -361,7 +361,8 @@ class SupervisorSide:
 
         async def stop() -> None:
             await self._lifecycle.spawner.stop(child, reason, True)
-            gone()
+            if children.stopping is child:  # otherwise it has reported its end, and its name may be in use again
+                gone()
 
         if reason in _WITH_THE_NODE and not self._is_here(child):
             self._host.loop.call_soon(gone)

@@ -13,6 +13,7 @@ from ringcast.runtime.flow.slices import TASKS_PER_SLICE
 from ringcast.runtime.node import assembly
 from ringcast.runtime.registry import serving
 from ringcast.runtime.registry.replicas import BATCH
+from ringcast.runtime.supervision import spawning
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import LOCAL, a_place
 
@@ -53,6 +54,7 @@ async def test_order_is_kept_before_and_after_the_supervisor_is_lost(
     has_batches: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size = BATCH + 10 if has_batches else 10
+    monkeypatch.setattr(spawning, "END_BURST", 5)
     if not has_batches:
         monkeypatch.setattr(assembly, "BATCHES", "other")  # the nodes treat each other as release 0.1
     STARTED.clear()
@@ -70,6 +72,11 @@ async def test_order_is_kept_before_and_after_the_supervisor_is_lost(
         await asyncio.sleep(1)
         assert list(range(size - 1, 0, -2)) == STOPPED
         assert list(range(size)) == STARTED
+        STOPPED.clear()
+        await c.running[0].stop(tree)
+        assert list(range(size - 1, 0, -2)) == STOPPED
+        await asyncio.sleep(0.1)
+        assert [node.node._parts.registry.stats()["register_rows"] for node in c.running] == [0, 0]
 
 
 async def test_a_lookup_that_waits_does_not_hold_up_its_batch(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,7 @@ def test_starts_continue_where_a_run_ended() -> None:
 def test_a_slow_child_of_a_run_is_awaited() -> None:
     children = in_a_run()
     assert children.end_run(1, 2, 0) == []
+    assert children.awaited == children.get(1) == 1
     assert children.up(1, 0) == [Start(2, 0, None, 0)]
 
 
