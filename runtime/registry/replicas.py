@@ -110,10 +110,8 @@ class Replica:
             self.children.setdefault(parent, {})[row.id] = row
 
     def drop(self, row_id: RowId) -> None:
-        """Delete a row if it exists."""
-        row = self.rows.pop(row_id, None)
-        if row is None:
-            return
+        """Delete a row."""
+        row = self.rows.pop(row_id)
         self.digest ^= row.digest
         parent = row.parent_id
         if parent is not None:

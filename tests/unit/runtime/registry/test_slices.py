@@ -8,7 +8,7 @@ from dataclasses import replace
 from ringcast import TEMPORARY
 from ringcast.runtime.registry.decisions import Answer, Located
 from ringcast.runtime.registry.leader import STEPS
-from ringcast.runtime.registry.messages import Digests, InSync, Put, Rows, from_wire, to_wire
+from ringcast.runtime.registry.messages import Digests, InSync, Offer, Put, Rows, Safe, from_wire, to_wire
 from ringcast.runtime.registry.replicas import BATCH, Replicas, Send
 from ringcast.runtime.registry.rows import Notes, Row
 from tests.unit.runtime.registry_model import World, a_row, view
@@ -62,6 +62,8 @@ def test_a_replica_is_replaced_only_when_all_parts_have_arrived() -> None:
         assert replicas.receive(part, leader, 0.0) == []
         assert replicas.row(rows[0].id) is None
     assert replicas.receive(last, leader, 0.0) == [Send(leader, InSync(1, (ROOT.partition,)))]
+    assert replicas.receive(first, leader, 0.0) == [], "a late duplicate changes nothing"
+    replicas.receive(Safe(1, (ROOT.partition,)), leader, 0.0)  # a holder keeps its replica
     old = replicas.partitions[ROOT.partition]
     assert tuple(old.rows.values()) == rows
 
@@ -72,6 +74,19 @@ def test_a_replica_is_replaced_only_when_all_parts_have_arrived() -> None:
     while replicas.has_work:
         replicas.flush()
     assert not old.rows
+
+
+def test_a_write_is_withheld_until_the_follower_is_in_sync() -> None:
+    leader, follower = World(("a", "b")).members["a"].replicas.holders(ROOT.partition)
+    replicas = Replicas(leader)
+    replicas.install(view(1, "a", "b"), 0.0)
+    replicas.receive(Offer(1, {}), follower, 0.0)
+    replicas.lead(ROOT.partition)
+    replicas.write(ROOT)
+    assert not any(isinstance(effect, Send) and isinstance(effect.message, Put) for effect in replicas.tick(9.0))
+    for _ in range(2):
+        replicas.receive(InSync(1, (ROOT.partition,)), follower, 9.0)
+    assert replicas.flush() == [Send(follower, Put(1, 1, (ROOT,)))]
 
 
 def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:

@@ -74,3 +74,16 @@ def test_long_searches_are_resumed() -> None:
     assert children.close(is_final=False) == [Resume()]
     assert children.resume() == [Stop(0, False)]
     assert children.halted(0) == [Closed()]
+
+
+def test_a_child_may_end_while_its_siblings_are_arranged() -> None:
+    children = Children(OneForAll(), random.Random(0), declares=True, name_of=str)
+    for name in "abc":
+        children.add(name, PERMANENT, is_up=True)
+    children.reopen()
+    steps = children.arrange([("c", PERMANENT), ("d", PERMANENT)])
+    next(steps)
+    children.gone("b")
+    assert not any(steps)
+    assert list(children) == list(children.by_name) == ["c", "d", "a"]
+    assert children.start_all(0) == [Start("d", 0, None, 0)]
