@@ -223,6 +223,32 @@ async def restart_all(size: int, measure: Measure) -> None:
             await events.wait()
 
 
+async def stop_tree(size: int, measure: Measure) -> None:
+    """Stop a supervisor with its children."""
+    async with a_node() as node:
+        tree = await a_tree(node, House, size)
+        async with measure(size):
+            await node.stop(tree)
+
+
+async def copy_rows(size: int, measure: Measure) -> None:
+    """Copy a tree's registry rows to a node that joins on another thread."""
+    store = MemoryStore()
+
+    async def visit(name: str) -> None:
+        async with a_node(cluster=node.cluster, discovery=[Seeds([node.address])], store=store) as other:
+            tree = await other.spawn(props(House, 0), "tree")
+            await tree.add_child(ChildSpec(props(Plain), name))  # returns once both nodes have all rows
+
+    async with a_node(store=store) as node:
+        events.expect(size)
+        await node.spawn(props(House, size), "tree")
+        await events.wait()
+        await asyncio.to_thread(asyncio.run, visit("first"))  # imports and caches
+        async with measure(size):
+            await asyncio.to_thread(asyncio.run, visit("second"))
+
+
 async def one_child(size: int, measure: Measure) -> None:
     """Find, restart and remove the last child of a RestForOne supervisor."""
     async with a_node() as node:
@@ -440,9 +466,11 @@ async def classes(size: int, measure: Measure) -> None:
 CURVES = {
     "activate": Curve(new_actors, collects=True),
     "spawn": Curve(spawn),
-    "spawn-on-two": Curve(spawn_on_two, largest=10_000, is_quick=False),
+    "spawn-on-two": Curve(spawn_on_two, is_quick=False),
     "stop": Curve(stop),
     "restart-all": Curve(restart_all, is_sliced=True),
+    "stop-tree": Curve(stop_tree, is_sliced=True, is_quick=False),
+    "copy-rows": Curve(copy_rows, is_sliced=True, is_quick=False),
     "one-child": Curve(one_child, is_sliced=True),
     "leave": Curve(leave, is_sliced=True),
     "join": Curve(join, is_sliced=True),

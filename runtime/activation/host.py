@@ -459,7 +459,7 @@ class Host:
         cell.retiring = None
         cell.task = None
         self.lifecycle.is_down(cell, "halted" if reason == "restarting" else reason, reason)
-        if cell.task is None:
+        if cell.task is None and cell.queue:  # otherwise an actor that is down needs no task
             cell.start()
 
     async def _deactivate(self, cell: Cell, reason: str) -> None:

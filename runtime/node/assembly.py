@@ -26,6 +26,7 @@ from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize, Guard
 from ..links.peers import Peers
 from ..links.sealed_calls import Seals
+from ..registry.messages import BATCHES
 from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
@@ -134,7 +135,7 @@ class Parts:
             host, system, partial(self._make_codec, False), config, self.trust, options.data_dir
         )
         self.gateway.tasks = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
-        self.features |= self.tasks.features
+        self.features |= self.tasks.features | ({} if self.trust.is_limited else {BATCHES: ""})
         lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -1,7 +1,7 @@
 """A cache of the nodes on which spawned actors run.
 
 A ref names the node where its actor ran when the ref was created. That is only a hint, and the cache takes precedence.
-An entry is dropped when its node's incarnation leaves the view; the actor is then looked up in the registry.
+An entry is ignored once its node's incarnation leaves the view; the actor is then looked up in the registry.
 """
 
 from __future__ import annotations
@@ -37,10 +37,8 @@ class Locations:
         if (kind is not None and key in kind.cells) or (name, key) in self._over:
             return self._me
         known = self._places.get((name, key))
-        if known is not None:
-            if self._is_member(known):
-                return known[0]
-            del self._places[name, key]
+        if known is not None and self._is_member(known):
+            return known[0]
         return hint if hint != self._me and hint in self._kinds.members else None
 
     def is_over(self, name: str, key: Any) -> bool:
@@ -62,13 +60,9 @@ class Locations:
         if len(self._places) > KNOWN_MAX:
             self._places.popitem(last=False)
 
-    def view_changed(self) -> set[tuple[str, Any]]:
-        """Drop and return the actors whose node incarnation has left the view."""
-        runs = {member.identity for member in self._kinds.members.values()}
-        gone = {actor for actor, host in self._places.items() if host not in runs}
-        for actor in gone:
-            del self._places[actor]
-        return gone
+    def was_learned(self, name: str, key: Any) -> bool:
+        """Return whether an actor has an entry, even one for a node that has left the view."""
+        return (name, key) in self._places
 
     def _is_member(self, host: Identity) -> bool:
         member = self._kinds.members.get(host[0])

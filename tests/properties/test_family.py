@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Backoff, OneForAll, OneForOne, Restart, RestForOne
 from ringcast.actors.supervision import Strategy
 from ringcast.runtime.supervision.children import Children
-from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Ready, Start, Stop
+from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Ready, Resume, Start, Stop
 
 AT_ONCE = Backoff(first=0.0, limit=0.0, jitter=0.0)
 STRATEGIES: list[type[Strategy]] = [OneForOne, OneForAll, RestForOne]
@@ -137,7 +137,7 @@ class Documented(RuleBasedStateMachine):
                     self.escalated = True
                 case Closed():
                     self.closed = True
-                case End() | Ready():
+                case End() | Ready() | Resume():
                     pass
 
     def compare(self) -> None:
@@ -280,6 +280,8 @@ class Interleaved(RuleBasedStateMachine):
                     assert self.restarts[child] is not PERMANENT
                 case Escalate():
                     self.escalated = True
+                case Resume():
+                    self.take(self.family.resume())
                 case Ready():
                     self.ready += 1
                 case Closed():
