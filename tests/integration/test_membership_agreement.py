@@ -232,6 +232,7 @@ async def test_a_leaving_node_hands_over_before_it_is_removed() -> None:
 # ---- records ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.alone  # the three seconds include the start of an interpreter
 async def test_a_killed_node_is_back_under_its_id_within_three_seconds(tmp_path: Path) -> None:
     one = Recorder("one")
     [listen] = free_addresses(1)
