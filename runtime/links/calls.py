@@ -25,7 +25,7 @@ SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
 """Immutable types, which are passed between actors of one node without copying."""
 
 PLAIN = frozenset({int, str, float, bool, type(None), dict, tuple})
-"""Types that are packed inline, as are most lists (`is_plain_list`). Others may be, or contain, a large buffer."""
+"""Types that are packed inline, as are lists (`Codec.pack_lists`). Others may be, or contain, a large buffer."""
 
 
 class Reader(Protocol):

@@ -18,7 +18,7 @@ from ...discovery.lease_gate import boot_time
 from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
-from ..codec.record_lists import CompactFrame, is_plain_list
+from ..codec.record_lists import CompactFrame
 from ..codec.segments import lengths_of
 from ..flow.in_flight import Account
 from ..transport import frames as wire
@@ -71,6 +71,7 @@ class Outbound:
         "max_message",
         "node_id",
         "pack",
+        "pack_lists",
         "pack_parts",
         "peer",
         "reads_record_lists",
@@ -122,6 +123,7 @@ class Outbound:
         """Switch to the codec negotiated with the peer."""
         self.codec = codec
         self.pack = codec.pack
+        self.pack_lists = codec.pack_lists if self.reads_record_lists else codec.pack
         self.pack_parts = codec.pack_compact if self.reads_record_lists else codec.pack_parts
 
     def readable(self, frame: bytes) -> bytes:
@@ -381,7 +383,7 @@ class Outbound:
     def reply(self, number: int, value: Any) -> None:
         """Send the reply to a peer's ask."""
         try:
-            if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND) or is_plain_list(value):
+            if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND):
                 pack = self.pack  # an instance attribute is faster to call through a local
                 frame = pack([REPLY, number, value])
                 if len(frame) < wire.PIECE_BYTES and self.is_up:
@@ -390,6 +392,8 @@ class Outbound:
                         self._gather_for_a_tick()
                     return
                 buffers: list[memoryview] = []
+            elif type(value) is list:
+                frame, buffers = self.pack_lists([REPLY, number, value]), []
             else:
                 frame, buffers = self.pack_parts([wire.REPLY, number, value])
             self._send_answer(number, frame, buffers)

@@ -38,7 +38,6 @@ from ..activation.envelope import Envelope
 from ..activation.ownership import check_not_fenced
 from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
-from ..codec.record_lists import is_plain_list
 from ..flow.in_flight import InFlight
 from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, unencodable
 from ..links.outbound import FLUSH_AT
@@ -186,14 +185,16 @@ class Router:
         else:
             limit = message.options.timeout or self.ask_timeout
             ttl = int(limit * 1000.0) or 1  # `_ttl`, written out
+            pack = link.pack
             if len(args) == 1 and type(args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
                 asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, args[0]]
             else:
                 for arg in args:
-                    if type(arg) not in PLAIN and not is_plain_list(arg):
-                        return self._ask(ref, route, message, args, kwargs, None)
+                    if type(arg) not in PLAIN:
+                        if type(arg) is not list:
+                            return self._ask(ref, route, message, args, kwargs, None)
+                        pack = link.pack_lists
                 asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, *args]
-            pack = link.pack
             try:
                 frame = pack(asked)
             except CodecError:
@@ -376,17 +377,16 @@ class Router:
                 return None
             accepted = cell.accept_local(envelope)
             return None if accepted is None else self.deadlines.accepted(accepted, route, message, self.ask_timeout)
-        if len(args) == 1:  # the most common case: avoids a loop and a list resize
-            [arg] = args
-            if type(arg) not in PLAIN and not is_plain_list(arg):
-                return self._tell(ref, route, message, args, kwargs)
+        pack = link.pack
+        if len(args) == 1 and type(arg := args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
             told = [TELL, message.number, route.key, self.routes.view_number, arg]
         else:
             for arg in args:
-                if type(arg) not in PLAIN and not is_plain_list(arg):
-                    return self._tell(ref, route, message, args, kwargs)
+                if type(arg) not in PLAIN:
+                    if type(arg) is not list:
+                        return self._tell(ref, route, message, args, kwargs)
+                    pack = link.pack_lists
             told = [TELL, message.number, route.key, self.routes.view_number, *args]
-        pack = link.pack
         try:
             frame = pack(told)
         except CodecError:
