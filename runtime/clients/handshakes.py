@@ -26,6 +26,7 @@ class HandshakeWorker:
         self._waiting: PriorityQueue[tuple[bool, int, Job, Job]] = PriorityQueue()
         self._submitted = 0
         self._is_stopped = False
+        self._has_thread = True
 
     def submit(self, compute: Job, then: Job, *, is_first: bool) -> None:
         """Call `compute` on the thread and afterwards `then` on this loop. `is_first` marks a new handshake."""
@@ -33,8 +34,18 @@ class HandshakeWorker:
             return
         self._submitted += 1
         self._waiting.put((is_first, -self._submitted if is_first else self._submitted, compute, then))
-        computed = asyncio.get_running_loop().run_in_executor(self._thread, self._compute_next)
-        computed.add_done_callback(self._continue)
+        self._start_next().add_done_callback(self._continue)
+
+    def _start_next(self) -> asyncio.Future[Job]:
+        loop = asyncio.get_running_loop()
+        if self._has_thread:
+            try:
+                return loop.run_in_executor(self._thread, self._compute_next)
+            except RuntimeError:  # the main thread has ended, or the process may start no more threads
+                self._has_thread = False
+        computed: asyncio.Future[Job] = loop.create_future()
+        computed.set_result(self._compute_next())
+        return computed
 
     def _compute_next(self) -> Job:
         *_, compute, then = self._waiting.get_nowait()

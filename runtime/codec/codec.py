@@ -259,6 +259,18 @@ class Codec(Decoder):
                 return CompactFrame(head), apart
         return self.pack_parts(frame, values)
 
+    def pack_lists(self, frame: Any) -> bytes:
+        """Like `pack`, which copies all buffers, but pack each list of records in `frame` as one extension."""
+        compact = frame
+        for value in frame:
+            kind: object = type(value)  # pyright: ignore[reportUnknownVariableType]
+            if kind is list and len(value) >= SHORTEST and (records := self._record_list(value)):
+                compact = replaced(compact, value, records)
+        if compact is not frame:
+            with contextlib.suppress(CodecError):  # as in `pack_compact`
+                return CompactFrame(self.pack(compact))
+        return self.pack(frame)
+
     def _record_list(self, items: list[object]) -> RecordList | None:
         cls = type(items[0])
         if cls not in self._flatteners:

@@ -64,12 +64,6 @@ def _expand(extension: int, payload: bytes) -> object:
     return [_msgpack.ExtType(code, _msgpack.packb(parts)) for parts in records]
 
 
-def is_plain_list(value: object) -> bool:
-    """Return whether `value` is a list that gains nothing from `Codec.pack_compact`."""
-    items: Any = value
-    return type(value) is list and (len(items) < SHORTEST or "__match_args__" not in items[0].__class__.__dict__)
-
-
 def replaced(value: Any, old: object, new: object, levels: int = 3) -> Any:
     """Return a frame with `new` in place of the argument or result `old`. Long containers are not searched."""
     if value is old:
@@ -97,6 +91,8 @@ def flattener(cls: type[Any]) -> Flatten | None:
     if not names:
         return None
     fields: Callable[[Any], Any] = operator.itemgetter(*names) if has_dict else operator.attrgetter(*names)
+    if code == Code.NAMEDTUPLE:  # a subclass may override a field's attribute
+        fields = operator.itemgetter(*range(len(names)))
 
     def flatten(records: list[Any]) -> list[object] | None:
         if has_dict:
@@ -106,7 +102,7 @@ def flattener(cls: type[Any]) -> Flatten | None:
         try:
             rows = map(fields, records)
             values = list(chain.from_iterable(rows) if len(names) > 1 else rows)
-        except (KeyError, AttributeError):
+        except (LookupError, AttributeError):
             return None
         return [int(code), names, values, " " * (len(records) * _RECORD_PADDING + len(values))]
 

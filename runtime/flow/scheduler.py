@@ -13,17 +13,22 @@ from .slices import SHORT, Job, run_slice, run_to_end
 class Scheduler:
     """Takes turns among the unfinished jobs of one node."""
 
-    def __init__(self, start: Callable[[Coroutine[Any, Any, None]], object], fail: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]], fail: Callable[[Exception], None]
+    ) -> None:
         """Take the function that starts a background task, and the one that handles an error in a later slice."""
         self._start, self._fail = start, fail
         self._jobs: deque[Job] = deque()
+        self._task: asyncio.Task[None] | None = None
 
     def run(self, job: Job) -> None:
         """Run a job. Its first slice runs now, unless other jobs are unfinished."""
         if self._jobs or not run_slice(job, SHORT):
             self._jobs.append(job)
-            if len(self._jobs) == 1:
-                self._start(run_to_end(self._take_turns()))
+            # `asyncio.run` cancels all tasks at its end, and the node needs its jobs to leave.
+            if len(self._jobs) == 1 or (self._task is not None and self._task.cancelling()):
+                self._task = None  # an eager task may add jobs before `_start` returns
+                self._task = self._start(run_to_end(self._take_turns()))
 
     def _take_turns(self) -> Job:
         jobs = self._jobs

@@ -38,3 +38,12 @@ def test_begun_handshakes_outlast_a_crowd_but_hold_only_half_of_the_slots() -> N
 def test_an_address_may_stop_being_a_members_while_its_handshakes_are_pending() -> None:
     pending = Pending[int](Admission(pending_each=1))
     assert [pending.add(number, "origin", is_near=number == 0) for number in range(3)] == [None, None, 1]
+
+
+async def test_handshakes_go_on_when_executors_refuse_work() -> None:
+    """They do from the end of the main thread, which a node on another thread outlives."""
+    worker, done = HandshakeWorker(), asyncio.Queue[str]()
+    worker._thread.shutdown()
+    for _ in range(2):
+        worker.submit(partial(done.put_nowait, "computed"), partial(done.put_nowait, "continued"), is_first=True)
+        assert [await done.get(), await done.get()] == ["computed", "continued"]

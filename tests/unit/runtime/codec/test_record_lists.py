@@ -149,3 +149,23 @@ async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypa
         monkeypatch.delattr(DECODE)
         assert await submit(mirror.echo, records) == records
         assert await mirror.echo(records) == records
+
+
+class Doubled(Pair):
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        return 2 * self[0] if name == "a" else super().__getattribute__(name)
+
+
+def test_a_named_tuple_is_sent_as_its_items_even_if_an_attribute_differs() -> None:
+    records = [Doubled(1)] * SHORTEST
+    assert make_codec().copy(records) == records
+
+
+def test_inline_lists_are_compact_and_their_errors_name_the_record() -> None:
+    codec, records = make_codec(), [Plain(value) for value in VALUES]
+    assert codec.pack_lists([1, records, VALUES]) == codec.pack_compact([1, records, VALUES])[0]
+    assert type(codec.pack_lists([VALUES])) is bytes
+    with pytest.raises(CodecError, match=r"frame\[0\]\[16\]\.a"):
+        codec.pack_lists([[*records, Plain(object())]])

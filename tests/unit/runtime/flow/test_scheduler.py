@@ -54,3 +54,20 @@ async def test_a_throttle_keeps_the_order_and_skips_cancelled_tasks() -> None:
     assert await most_per_iteration(done, 13) == 3
     await enter(20)
     assert done == [*range(5), *range(12, 21)]
+
+
+async def test_jobs_still_run_after_all_tasks_were_cancelled() -> None:
+    """`asyncio.run` cancels them at its end, and only then does a node that is still running leave."""
+    done, before = list[str](), asyncio.all_tasks()
+
+    def job(name: str) -> Job:
+        yield SHORT
+        done.append(name)
+
+    scheduler = Scheduler(asyncio.create_task, lambda error: None)
+    scheduler.run(job("earlier"))
+    (task,) = asyncio.all_tasks() - before
+    task.cancel()
+    scheduler.run(job("later"))
+    await asyncio.wait(asyncio.all_tasks() - before)
+    assert done == ["earlier", "later"]
