@@ -19,7 +19,7 @@ import sys
 import weakref
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from ...actors.turn import Turn, current_turn, running_turn
@@ -190,15 +190,20 @@ class TaskIndex:
 
 
 def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
-    """Return the loop's tasks, possibly among finished ones, those of other loops, and None.
+    """Yield the loop's tasks, possibly among finished ones, those of other loops, and None.
 
-    Before Python 3.14, `asyncio.all_tasks` takes a microsecond per task. Copying its weak references takes a fiftieth.
+    Before Python 3.14, `asyncio.all_tasks` takes a microsecond per task. Copying its weak references is far faster.
     """
     names = vars(asyncio.tasks)
     registry = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
     if registry is None or names.get("_eager_tasks"):
-        return iter(asyncio.all_tasks(loop))
-    return (ref() for ref in consume(list(registry.data)))
+        yield from asyncio.all_tasks(loop)
+        return
+    # A few mostly tell whether there are many. `chain` starts iterating inside `set`, so no other thread runs between.
+    first: set[weakref.ref[Task]] = set(islice(chain(registry.data), 2 * SCAN_MAX))
+    yield from (ref() for ref in first)
+    if len(first) == 2 * SCAN_MAX:
+        yield from (ref() for ref in consume(list(registry.data)) if ref not in first)
 
 
 def _unfinished(loop: asyncio.AbstractEventLoop) -> Iterator[Task]:
