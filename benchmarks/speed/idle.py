@@ -33,7 +33,11 @@ _HOST = "127.0.0.1"
 
 def cpu_seconds(pid: str, thread: str) -> float:
     """Return the CPU time of a process's threads whose id matches the pattern `thread`."""
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob(f"{thread}/schedstat")) / 1e9
+    nanoseconds = 0
+    for path in Path(f"/proc/{pid}/task").glob(f"{thread}/schedstat"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            nanoseconds += int(path.read_text().split()[0])
+    return nanoseconds / 1e9
 
 
 def start(stack: contextlib.ExitStack, role: str, profile: str) -> list[tuple[str, str]]:
