@@ -85,9 +85,9 @@ async def serve(cluster: str) -> None:
         await asyncio.Event().wait()
 
 
-async def drive(cluster: str, seed: str, scale: float) -> None:
+async def drive(cluster: str, seed: str, scale: float, most: int) -> None:
     """Report the seconds per child of each workload."""
-    in_turn, declared, children = (max(int(count * scale), 10) for count in (IN_TURN, DECLARED, CHILDREN))
+    in_turn, declared, children = (max(int(count * scale), 10) for count in (IN_TURN, DECLARED, most))
     async with Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", labels={"side": "here"}) as node:
         gauges = [await node.spawn(props(Gauge), on=Labels(side=side)) for side in SIDES]
         watch = Stopwatch(gauges)
@@ -107,15 +107,20 @@ async def drive(cluster: str, seed: str, scale: float) -> None:
         await asyncio.Event().wait()
 
 
-def one_round(scale: float) -> list[float]:
+def one_round(scale: float, most: int) -> list[float]:
     cluster = f"spawning-{uuid.uuid4().hex[:8]}"
-    with Child(__name__, None, cluster) as server, Child(__name__, None, cluster, server.address, str(scale)) as driver:
+    with (
+        Child(__name__, None, cluster) as server,
+        Child(__name__, None, cluster, server.address, str(scale), str(most)) as driver,
+    ):
         return [float(seconds) for seconds in driver.address.split()]
 
 
 def measure(rounds: int, scale: float) -> Iterable[Comparison]:
-    taken = [one_round(scale) for _ in range(rounds)]
-    in_turn, declared, at_once, restart, trips = map(statistics.median, zip(*taken, strict=True))
+    # Only the first round has all children, because that takes half a minute.
+    taken = [one_round(scale, 0 if number else CHILDREN) for number in range(rounds)]
+    in_turn, declared, _, _, trips = map(statistics.median, zip(*taken, strict=True))
+    at_once, restart = taken[0][2:4]
     yield Comparison(f"add_child, {IN_FLIGHT} in flight", "/s", 1 / at_once, at_least=20_000)
     yield Comparison("add_child, one after the other", "/s", 1 / in_turn)
     yield Comparison("declared children, started in order", "/s", 1 / declared, at_least=20_000)
@@ -124,8 +129,6 @@ def measure(rounds: int, scale: float) -> Iterable[Comparison]:
 
 
 if __name__ == "__main__":
-    from benchmarks.speed import spawning  # classes of `__main__` would be sent by value
-
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())  # restarts are logged, as by default
     name, *rest = sys.argv[3:]
-    run(spawning.drive(name, rest[0], float(rest[1])) if rest else spawning.serve(name))
+    run(drive(name, rest[0], float(rest[1]), int(rest[2])) if rest else serve(name))
