@@ -25,7 +25,6 @@ from .extensions import Code
 from .records import content_of, fields_of, layout_of, put_together_record, slot_names
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-_set_item: Callable[[dict[str, object], str, object], None] = operator.setitem
 
 HELLO_KEY = "record_lists"
 SHORTEST = 12
@@ -134,9 +133,10 @@ def _dataclasses(cls: type[Any], count: int, values: list[object]) -> list[objec
     for index, name in enumerate(layout.fields):
         column = values[index :: len(layout.fields)]
         if name in layout.slots:
-            deque(map(getattr(cls, name).__set__, records, column), 0)
+            set_slot: Callable[[object, object], None] = getattr(cls, name).__set__
+            deque(map(set_slot, records, column), 0)
         else:
-            deque(map(_set_item, dicts, repeat(name), column), 0)
+            deque(map(operator.setitem, dicts, repeat(name), column), 0)
     return records
 
 
