@@ -159,7 +159,7 @@ class Pace:
             self._enqueue(client)
         took = thread_time() - began
         if took > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
-            quota.spend(took, now)
+            quota.spend(took, monotonic())
 
 
 class PacedTunnel(Tunnel):

@@ -199,9 +199,13 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.alone
-async def test_many_small_clients_of_one_name_are_served_at_once(tmp_path: Path) -> None:
-    count, patience = 150, 50.0  # more than `handshakes_pending`, so some have to dial again
-    config = NodeConfig(client_connections=count, client_connections_each=count)
+async def test_many_small_clients_of_one_name_are_served_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count, patience = 150, 120.0  # more than `handshakes_pending`, so some have to dial again
+    # All clients compute their handshakes on this thread, so each takes as long as all together.
+    monkeypatch.setattr("ringcast.runtime.clients.uplink.HANDSHAKE", patience)
+    config = NodeConfig(client_connections=count, client_connections_each=count, handshake_timeout=patience)
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
         clients = [out.client(connect_timeout=patience) for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
