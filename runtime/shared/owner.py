@@ -37,6 +37,8 @@ SHARDS = 16
 RETRY = 0.1
 """Seconds before a failed call is repeated."""
 
+_INTERRUPTED = object()
+
 
 def shard_of(name: str) -> int:
     """Return the key of the owner of a name."""
@@ -151,6 +153,9 @@ class OwnerLink(Generic[S]):
         self.ref = cast("ActorRef", service.shared.ref(cls, shard))
         self._message = actor_type(cls).messages["exchange"]
         self._is_asking = False
+        self._call: asyncio.Future[Any] | None = None
+        self._run = 0
+        """This node's incarnation when it last asked."""
         self._must_ask = False
         self.retry: asyncio.TimerHandle | None = None
         """The timer of the next attempt, while the owner is unavailable."""
@@ -167,38 +172,56 @@ class OwnerLink(Generic[S]):
             self.retry = None
         self.flush()
 
-    def flush(self) -> None:
-        """Send this member's requests."""
+    def flush(self) -> asyncio.Future[Any] | None:
+        """Send this member's requests. If that starts an ask, return it.
+
+        A task that awaits the ask resumes right after the reply has been applied, one loop iteration earlier than
+        through a signal. It must ignore the outcome, which the link handles. A cancelled ask is repeated.
+        """
         state, service = self.state, self._service
         host = service.host
         if self._is_asking or self.retry or host.ended or not (state.channel.unacknowledged or self._must_ask):
-            return
-        self._is_asking, self._must_ask = True, False
-        run = service.peers.incarnation
-        args = host.node_id, run, host.view_number, state.channel.packet(state.epoch)
-        try:  # in an empty context, because the ask does not belong to the caller's turn
-            call = contextvars.Context().run(service.shared.router.ask, self.ref, self._message, args, {})
+            return None
+        self._is_asking, self._must_ask, self._run = True, False, service.peers.incarnation
+        args = host.node_id, self._run, host.view_number, state.channel.packet(state.epoch)
+        context = contextvars.Context()  # empty, because the ask does not belong to the caller's turn
+        try:
+            call = context.run(service.shared.router.ask, self.ref, self._message, args, {})
         except RingcastError as error:
-            self._ended(run, None, error)
-            return
+            self._ended(None, error)
+            return None
         if isinstance(call, tuple):
-            self._ended(run, call[0], None)
-            return
+            self._ended(call[0], None)
+            return None
+        self._call = call
+        call.add_done_callback(self._on_done, context=context)
+        return call
 
-        def done(call: asyncio.Future[Any]) -> None:
+    def interrupt(self) -> None:
+        """Wake the task that awaits the current ask, and repeat the ask."""
+        if self._call is not None and not self._call.done():
+            self._call.set_result(_INTERRUPTED)
+
+    def _on_done(self, call: asyncio.Future[Any]) -> None:
+        self._call = None
+        if not call.cancelled():
             error = call.exception()
-            self._ended(run, call.result() if error is None else None, error)
+            reply = call.result() if error is None else None
+            if reply is not _INTERRUPTED:
+                self._ended(reply, error)
+                return
+        self._is_asking = False
+        self.contact()
 
-        call.add_done_callback(done)
-
-    def _ended(self, run: int, reply: list[Any] | None, error: BaseException | None) -> None:
-        service = self._service
+    def _ended(self, reply: list[Any] | None, error: BaseException | None) -> None:
+        state, service = self.state, self._service
         host = service.host
-        is_taken = reply is not None and run == service.peers.incarnation and self.state.receive(reply, monotonic())
+        is_taken = reply is not None and self._run == service.peers.incarnation and state.receive(reply, monotonic())
         self._is_asking = False
         self.changed()
         if is_taken:
-            self.flush()
+            if state.channel.unacknowledged or self._must_ask:
+                self.flush()
         elif host.ended is None:
             self._must_ask = True  # the reply may have carried notices
             self.retry = host.loop.call_later(RETRY, self.resume)

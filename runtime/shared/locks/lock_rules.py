@@ -101,13 +101,17 @@ class LockRules(Rules):
 
     def _apply(self, node: str, request: Entry, now: float) -> None:
         if request[0] == "take":
-            self._take(node, *request[1:])
+            _, number, name, count, is_durable, tries_once = request
+            self._take(node, number, name, count, is_durable, tries_once)
             return
         _, number, name = request
         if (places := self.locks.get(name)) is not None:
             places.holders.discard((node, number))
-            places.waiters.pop((node, number), None)
-            self._grant(name, places)
+            if places.waiters:
+                places.waiters.pop((node, number), None)
+                self._grant(name, places)
+            elif not places.holders:
+                del self.locks[name]
 
     def _take(self, node: str, number: int, name: str, count: int, is_durable: bool, tries_once: bool) -> None:
         places = self.locks.get(name)
@@ -118,6 +122,8 @@ class LockRules(Rules):
             self._notify(node, ["refused", number, None])
         else:
             self._rank += 1
+            if not (places.waiters or places.holders) and self._admit((node, number), is_durable, places):
+                return
             places.waiters[node, number] = is_durable
         self._grant(name, places)
         if (node, number) in places.waiters:
@@ -137,18 +143,24 @@ class LockRules(Rules):
     def _grant(self, name: str, places: Places) -> None:
         waiters, holders = places.waiters, places.holders
         while waiters and len(holders) < places.count:
-            if (self._count + 1) >> COUNT_BITS:
-                self._use_claim(self.claim + 1, is_stored=False)
             ticket = next(iter(waiters))
-            if waiters[ticket] and not self._is_claim_stored:
-                self.needs_stored_claim = True
+            if not self._admit(ticket, waiters[ticket], places):
                 return
             del waiters[ticket]
-            holders.add(ticket)
-            self._count += 1
-            self._notify(ticket[0], ["granted", ticket[1], self.claim << COUNT_BITS | self._count, self._rank])
         if not holders:
             del self.locks[name]
+
+    def _admit(self, ticket: TicketId, is_durable: bool, places: Places) -> bool:
+        """Give a ticket a free place and the next fence. Return False if it has to wait for a stored claim."""
+        if (self._count + 1) >> COUNT_BITS:
+            self._use_claim(self.claim + 1, is_stored=False)
+        if is_durable and not self._is_claim_stored:
+            self.needs_stored_claim = True
+            return False
+        places.holders.add(ticket)
+        self._count += 1
+        self._notify(ticket[0], ["granted", ticket[1], self.claim << COUNT_BITS | self._count, self._rank])
+        return True
 
 
 class Ticket:
@@ -195,13 +207,13 @@ class LockState(MemberState):
         """Ask for one of a lock's `count` places. Every ticket must be released, granted or not."""
         self._number = number = self._number + 1
         ticket = self.tickets[number] = Ticket([number, name, count, is_durable, tries_once], on_decided)
-        self._request(["take", *ticket.request])
+        self._request(["take", number, name, count, is_durable, tries_once])
         return ticket
 
     def release(self, ticket: Ticket) -> None:
         """Give up a place, or stop waiting for one. Safe to repeat."""
         if self.tickets.pop(ticket.request[0], None) is not None:
-            self._request(["release", *ticket.request[:2]])
+            self._request(["release", ticket.request[0], ticket.request[1]])
 
     def fenced(self) -> None:
         """Void all grants. The tickets queue again."""

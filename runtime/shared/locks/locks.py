@@ -93,21 +93,24 @@ class Hold:
         self.why_lost = "the task that took it has ended"
         self._release()
 
-    def _release(self) -> None:
-        holds, key = self._locks.holds, (self._task, self._ticket.request[1])
-        if self in holds.get(key, ()):
-            holds[key].remove(self)
-            if not holds[key]:
-                del holds[key]
-            self._link.state.release(self._ticket)
-            self._link.flush()
-            self._locks.released()
+    def _release(self) -> asyncio.Future[Any] | None:
+        """Give up the place, and return the result of `OwnerLink.flush`. Safe to repeat."""
+        self._link.state.release(self._ticket)
+        ask = self._link.flush()  # first, so that the owner works while this node cleans up
+        locks, key = self._locks, (self._task, self._ticket.request[1])
+        holds = locks.holds.get(key)
+        if holds and self in holds:
+            holds.remove(self)
+            if not holds:
+                del locks.holds[key]
+            locks.released()
+        return ask
 
     async def end(self, what: str, error: BaseException | None) -> None:
         """Release the place after a block that ended with `error`, and raise `LockLost` if it was lost before."""
+        ask = self._release()
         link, host = self._link, self._locks.host
         self._task.remove_done_callback(self._task_ended)
-        self._release()
         is_cancelled_by_loss = self._cancelling is not None and self._task.uncancel() <= self._cancelling
         if self.why_lost is not None or not host.gate.is_open:
             if error is None or (is_cancelled_by_loss and isinstance(error, asyncio.CancelledError)):
@@ -119,6 +122,11 @@ class Hold:
             # Wait until the owner knows, so that the receiver of this task's next message finds the lock free.
             channel = link.state.channel
             end = channel.end
+            if ask is not None:
+                try:  # noqa: SIM105 (`suppress` costs three calls)
+                    await ask
+                except Exception:
+                    pass  # the link handles it
             while channel.first < end and link.retry is None and host.ended is None:
                 await link.changed.wait()
 
@@ -224,16 +232,26 @@ class Semaphore:
             raise locks.stopped(f"{self._what}: {locks.closed}")
         if len(locks.holds.get((task, self._key), ())) >= self._places:
             raise RuntimeError(f"this task already holds {self._what}, and would wait for itself: it is not reentrant")
-        link, decided, timeout = locks.link(self._shard), Signal(), self._timeout
+        link, timeout = locks.link(self._shard), self._timeout
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
-        ticket = link.state.take(self._key, self._places, self._is_durable or locks.has_store, timeout == 0, decided)
+        is_durable = self._is_durable or locks.has_store
+        ticket = link.state.take(self._key, self._places, is_durable, timeout == 0, link.interrupt)
         try:
-            link.flush()
+            if (ask := link.flush()) is not None:
+                timer = None if end == math.inf else locks.host.loop.call_later(end - monotonic(), link.interrupt)
+                try:
+                    await ask
+                except Exception:
+                    pass  # the link handles it
+                finally:
+                    if timer is not None:
+                        timer.cancel()
             while ticket.is_refused or not (ticket.fence and locks.host.gate.is_open):
                 if ticket.is_refused or monotonic() >= end:
                     raise ticket.error or TimeoutError(
                         f"{self._what} was not free within {timeout} s; its owner is node {link.owner}"
                     )
+                ticket.on_decided = decided = Signal()
                 await decided.wait(min(end, monotonic() + RETRY) if ticket.fence else end)
         except BaseException:
             link.state.release(ticket)

@@ -130,6 +130,34 @@ async def test_timeouts_reentry_and_places() -> None:
 
 
 @simulated
+async def test_a_task_that_ends_while_its_ask_is_under_way_leaves_the_lock_free() -> None:
+    async def cancel_at_each_ask(node: Node) -> None:
+        async def enter(is_early: bool) -> None:
+            if is_early:
+                task.cancel()
+            async with node.lock("x"):
+                task.cancel()
+
+        for is_early in (True, False):
+            await take(node, timeout=0)
+            await asyncio.wait([task := asyncio.create_task(enter(is_early))])
+            assert task.cancelled()
+
+    async with cluster(3) as c:
+        owner, one, two = roles(c)
+        await one.run(cancel_at_each_ask)
+        await two.run(lambda node: take(node, timeout=0.05))
+        await c.partition([one], [owner, two])
+        began = c.sim.now
+        with pytest.raises(TimeoutError, match="not free"):
+            await one.run(lambda node: take(node, timeout=0.05))
+        assert c.sim.now - began < 0.1
+        await c.heal()
+        for node in (one, two):
+            await node.run(lambda node: take(node, timeout=30))
+
+
+@simulated
 async def test_permanent_errors_are_raised_instead_of_retried() -> None:
     def no_store() -> Any:
         raise ConfigError("there is none")
