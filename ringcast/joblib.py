@@ -15,8 +15,9 @@ import contextlib
 import math
 import threading
 from collections import deque
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any
 
 from .errors import ConfigError
@@ -35,6 +36,9 @@ __all__ = ["RingcastBackend"]
 
 _Batch = Callable[[], list[Any]]
 _Callback = Callable[[Future[Any]], object]
+
+_SIGNAL_SECONDS = 0.25
+"""How often a waiting caller wakes up to handle a Ctrl-C that was delivered to another thread."""
 
 
 class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -87,7 +91,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Begin a call of the `Parallel`."""
         executor = self._executor()
         refuse_on_loop(executor._dispatcher, "joblib.Parallel", "`await asyncio.to_thread(…)`")
-        self._call = _Call(executor, self._shared_bytes, self._at_once)
+        self._call = _Call(executor, self._shared_bytes, self._at_once, self._has_failed)
 
     def submit(self, func: _Batch, callback: _Callback) -> None:
         """Run a batch, and pass its finished future to `callback`."""
@@ -97,6 +101,13 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
         """Return the results of a finished batch."""
         return out.result()
+
+    @contextlib.contextmanager
+    def retrieval_context(self) -> Generator[None]:
+        """Wait here until a list of results is complete, because joblib would poll for it every 10 ms."""
+        if self._call is not None and not self.parallel.return_generator and self.parallel.timeout is None:
+            self._call.wait()
+        yield
 
     def stop_call(self) -> None:
         """Cancel what remains of the call, and release its arrays."""
@@ -111,6 +122,10 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def terminate(self) -> None:
         """Forget the batch size. The executor stays open."""
         self.reset_batch_stats()
+
+    def _has_failed(self) -> bool:
+        """Return whether a task or the input has raised. A joblib without this flag is left to poll."""
+        return getattr(self.parallel, "_aborting", True)
 
     def _executor(self) -> TaskExecutor:
         executor = self._given or innermost_executor()
@@ -128,26 +143,45 @@ class _Call:
     joblib's callbacks advance the application's generator, so they run on a thread and not on the node's event loop.
     """
 
-    def __init__(self, executor: TaskExecutor, shared_bytes: float, at_once: float) -> None:
-        self._executor, self._at_once = executor, at_once
+    def __init__(
+        self, executor: TaskExecutor, shared_bytes: float, at_once: float, has_failed: Callable[[], bool]
+    ) -> None:
+        self._executor, self._at_once, self._has_failed = executor, at_once, has_failed
         self._sharing = ArraySharing(shared_bytes, executor.put)
-        self._thread = ThreadPoolExecutor(1, "ringcast-joblib")
+        self._finished: SimpleQueue[Future[Any] | None] = SimpleQueue()
+        self._thread: threading.Thread | None = None
         self._lock = threading.RLock()
         self._waiting: deque[tuple[_Batch, _Callback]] = deque()
         self._running: dict[Future[Any], _Callback] = {}
+        self._unreported = 0
+        self._ended = threading.Condition(self._lock)
 
     def submit(self, batch: _Batch, callback: _Callback) -> None:
-        self._waiting.append((batch, callback))
-        self._advance()
+        with self._lock:
+            self._unreported += 1
+            self._waiting.append((batch, callback))
+            self._advance()
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._report_all, name="ringcast-joblib", daemon=True)
+                self._thread.start()
+
+    def wait(self) -> None:
+        """Block until joblib has all results, or a failure."""
+        with self._ended:
+            while not self._is_over():
+                self._ended.wait(_SIGNAL_SECONDS)
 
     def close(self) -> None:
-        self._thread.shutdown(wait=False, cancel_futures=True)
+        self._finished.put(None)
         with self._lock:
             self._at_once = 0
             for future in list(self._running):
                 if isinstance(future, TaskFuture):
                     future.abort()
             self._sharing.release()
+
+    def _is_over(self) -> bool:
+        return not self._unreported or self._has_failed()
 
     def _advance(self) -> None:
         with self._lock:
@@ -160,16 +194,22 @@ class _Call:
                     future = Future()
                     future.set_exception(error)
                 self._running[future] = callback
-                future.add_done_callback(self._on_done)
+                future.add_done_callback(self._finished.put)
 
-    def _on_done(self, future: Future[Any]) -> None:
-        with contextlib.suppress(RuntimeError):  # the call is closed
-            self._thread.submit(self._report, future)
+    def _report_all(self) -> None:
+        while (future := self._finished.get()) is not None and self._at_once:
+            self._report(future)
+            del future  # a generator's consumer decides how long a result lives
 
     def _report(self, future: Future[Any]) -> None:
         callback = self._running.pop(future)
         self._advance()
-        callback(future)
+        with contextlib.suppress(Exception):  # as when printing progress fails; other batches must still be reported
+            callback(future)  # submits the next batch, if there is one
+        with self._lock:
+            self._unreported -= 1
+            if self._is_over():
+                self._ended.notify()
 
 
 def run_batch(sharing: ArraySharing, batch: _Batch) -> list[Any]:

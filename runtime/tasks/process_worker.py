@@ -67,7 +67,7 @@ class ProcessWorker:
         with contextlib.suppress(OSError):
             place[0] = os.getcwd()
         if self._writer is not None and not self._writer.is_closing():
-            self._writer.write(framed((order, None if place == self._place else place)))
+            self._writer.write(framed((tuple(order), None if place == self._place else place)))
         self._place = place
 
     async def next_event(self) -> Event:
@@ -115,8 +115,10 @@ class ProcessWorker:
             await asyncio.wait([self.ended], timeout=1.0)
             self.kill()  # in case a task has only closed the socket
             return Death(await asyncio.shield(self.ended))
-        if isinstance(event, Report):  # workers count a fixed size for a number, but an int can have any length
-            return event._replace(size=max(event.size, length + PAYLOAD_BYTES * len(event.results)))
+        if event.__class__ is tuple:
+            results, size, seconds, remaining = event
+            # Workers count a fixed size for a number, but an int can have any length.
+            return Report(results, max(size, length + PAYLOAD_BYTES * len(results)), seconds, remaining)
         return event
 
     def _on_exit(self) -> None:

@@ -69,7 +69,8 @@ class Runner:
             run.task = self._host.background(self._run(run))
         for ticket in self.slots.requests(now):
             self._channels.send(ticket.offer.node, "request", ticket.number, ticket.offer.lane)
-        if self.slots.pending and self._timer is None:
+        # This node answers its own requests at once, so they never expire.
+        if self._timer is None and any(ticket.offer.node != self._roster.me for ticket in self.slots.pending.values()):
             self._timer = self._host.loop.call_later(HOLD_SECONDS / 2, self._expire)
         self._changed.set()
 

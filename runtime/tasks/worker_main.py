@@ -27,7 +27,6 @@ from .execution import (
     DIFFERS,
     Order,
     Refused,
-    Report,
     completed,
     detached_ref,
     dump_result,
@@ -55,7 +54,7 @@ class Setup(NamedTuple):
 
 
 def framed(message: object) -> bytes:
-    """Return a message for the data socket."""
+    """Return a message for the data socket. An `Order` or `Report` goes as a plain tuple, which pickles faster."""
     pickled = pickle.dumps(message, 5)
     return len(pickled).to_bytes(LENGTH_BYTES) + pickled
 
@@ -91,10 +90,14 @@ class WorkerMain:
             threading.Thread(target=self._serve_cuts, name="ringcast-worker", daemon=True).start()
             self._data.sendall(framed(os.getpid()))
             while True:
-                self._run(*self._receive())
+                self._run(*self._next_order())
 
     def _receive(self) -> Any:
         return pickle.loads(self._input.read(int.from_bytes(self._input.read(LENGTH_BYTES))))
+
+    def _next_order(self) -> tuple[Order, list[str] | None]:
+        fields, place = self._receive()
+        return Order(*fields), place
 
     def _send(self, event: object) -> None:
         with self._lock:
@@ -201,5 +204,5 @@ class WorkerMain:
             self._reported += len(results)
             self._reported_bytes += size
             size += PAYLOAD_BYTES * len(results)
-            self._data.sendall(framed(Report(results, size, now - self._since, self._kept - self._reported)))
+            self._data.sendall(framed((results, size, now - self._since, self._kept - self._reported)))
             self._since = now

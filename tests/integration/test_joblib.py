@@ -58,6 +58,25 @@ def test_results_as_a_list_and_from_generators() -> None:
     assert Parallel(n_jobs=-2)([delayed(os.getpid)()]) == [os.getpid()]
 
 
+def test_a_list_of_results_is_not_polled_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("joblib.parallel.time", clock := Mock(wraps=time))
+    for pre_dispatch in ("2 * n_jobs", "all"):
+        assert Parallel(pre_dispatch=pre_dispatch)(delayed(abs)(-n) for n in range(30)) == list(range(30))
+    clock.sleep.assert_not_called()
+
+
+@pytest.mark.slow
+def test_an_error_of_the_input_does_not_wait_for_running_tasks(tmp_path: Path) -> None:
+    def jobs() -> Iterator[Any]:
+        yield delayed(time.sleep)(600)
+        yield from (delayed(int)() for _ in range(9))
+        raise LookupError
+
+    on_both_nodes(tmp_path, int)
+    with pytest.raises(LookupError):
+        Parallel()(jobs())
+
+
 def test_the_input_is_never_read_on_the_nodes_loop() -> None:
     assert Parallel()(delayed(bool)(asyncio._get_running_loop() is not None) for _ in range(50)) == [False] * 50
 
