@@ -4,6 +4,9 @@ The most recently used connection is handed out first, so surplus connections be
 the caller starts a new connection and takes whichever becomes available first. A server at its connection limit
 therefore causes no errors as long as the pool has one connection.
 
+A pooler in session mode queues the connections that it has no room for. So a pool makes one attempt at a time there:
+otherwise a node without any connection would time out behind the surplus attempts of other nodes.
+
 When a server fails or becomes read-only, `ConnectionPool.expire` retires all its connections. New connections go to
 the server that the address now leads to.
 
@@ -33,9 +36,10 @@ class ConnectionPool:
 
         Args:
             connect: Opens a connection. Besides the driver's `close`, `terminate` and `is_closed`, the connection needs
-                `idle` (idle timeout) and `lifetime` (maximum lifetime), both in seconds.
+                `idle` (idle timeout) and `lifetime` (maximum lifetime), both in seconds, and `is_direct`, which is
+                false behind a pooler.
             most: Maximum number of open connections.
-            patience: Timeout in seconds for closing a connection gracefully.
+            close_timeout: Timeout in seconds for closing a connection gracefully.
         """
         self._connect = connect
         self._most = most
@@ -48,6 +52,7 @@ class ConnectionPool:
         self._connect_tasks: set[asyncio.Task[None]] = set()
         self._connecting = 0
         """Number of connection attempts in progress. `_connect_tasks` keeps a finished task for one more tick."""
+        self._connecting_max = most
         self._closing: set[asyncio.Task[None]] = set()
         self._generation = 0
         self._pause_until = 0.0
@@ -128,7 +133,7 @@ class ConnectionPool:
 
     def _make(self) -> None:
         """Start a connection attempt for each waiter, up to the pool's limit."""
-        wanted = sum(not waiter.done() for waiter in self._waiting)
+        wanted = min(sum(not waiter.done() for waiter in self._waiting), self._connecting_max)
         loop = asyncio.get_running_loop()
         while self._connecting < wanted and len(self._made) + self._connecting < self._most:
             if self._made and loop.time() < self._pause_until:
@@ -156,7 +161,9 @@ class ConnectionPool:
         else:
             self._connecting -= 1
             self._made[connection] = generation, loop.time() + connection.lifetime
+            self._connecting_max = self._most if connection.is_direct else 1
             self.release(connection)
+            self._make()
 
     def _refuse(self, error: Exception) -> None:
         """Fail all waiters with an error."""

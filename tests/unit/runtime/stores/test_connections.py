@@ -1,0 +1,51 @@
+"""Connection pools that share a pooler in session mode, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ringcast.runtime.stores.connections import ConnectionPool
+from ringcast.runtime.stores.postgresql import CONNECTIONS
+from ringcast.runtime.stores.postgresql_server import POOLED, TIMEOUT
+from ringcast.testing import simulated
+
+
+class Session:
+    """A connection that occupies one of the pooler's slots until it is closed."""
+
+    idle, lifetime = POOLED
+    is_direct = False
+
+    def __init__(self, slots: asyncio.Semaphore) -> None:
+        self._slots = slots
+
+    def is_closed(self) -> bool:
+        return False
+
+    async def close(self) -> None:
+        self._slots.release()
+
+
+@simulated
+async def test_busy_nodes_do_not_starve_another_node() -> None:
+    slots, clock = asyncio.Semaphore(4), asyncio.get_running_loop().time
+    waits: list[float] = []
+
+    async def connect() -> Session:
+        await asyncio.wait_for(slots.acquire(), TIMEOUT)
+        return Session(slots)
+
+    async def use(pool: ConnectionPool, times: int) -> None:
+        for _ in range(times):
+            began = clock()
+            connection = await pool.acquire()
+            waits.append(clock() - began)
+            await asyncio.sleep(0.1)
+            pool.release(connection)
+
+    pools = [ConnectionPool(connect, CONNECTIONS, TIMEOUT) for _ in range(3)]
+    await asyncio.gather(*(use(pool, 1) for pool in pools))
+    await asyncio.gather(*(use(pool, 40) for pool in pools for _ in range(CONNECTIONS)))
+    assert max(waits) < Session.lifetime + Session.idle
+    for pool in pools:
+        await pool.close()
