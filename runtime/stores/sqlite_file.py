@@ -9,14 +9,16 @@ After a failed fsync the outcome is unknown, and `commit` retries the write. A f
 the transaction's commit frame was not written.
 
 References:
-    SQLite documentation, "Write-Ahead Logging" and "PRAGMA synchronous".
+    SQLite documentation, "Write-Ahead Logging", "WAL File Format" and "PRAGMA synchronous".
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import sqlite3
+import struct
 import threading
 import time
 import uuid
@@ -47,8 +49,13 @@ OLDEST = 3, 24, 0
 CHECKPOINT = 800
 """Estimated WAL size in pages at which the store runs a checkpoint."""
 
+SHORT_LOG = 700
+"""A WAL that really has fewer pages needs no checkpoint yet. The estimate ignores that a group's rows share pages."""
+
 SPILL = 8000
 """WAL size in pages at which SQLite checkpoints by itself, during a commit and without marking the file."""
+
+_LOG_HEADER, _FRAME_HEADER = struct.Struct(">8xI4x8s8x"), 24
 
 _LEFT_OPEN = frozenset({sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_INTERNAL})
 """Errors after which an autocommit statement may nevertheless have committed."""
@@ -218,8 +225,9 @@ class SQLiteFile:
                     return [(job.callback, None, self._refused(error)) for job in group]
                 return [self._unknown(job, f"the commit failed: {error}") for job in group]
             self.groups += 1
-            self.pages += pages
             self.last = perf_counter() - began
+            is_overestimated = self.pages < CHECKPOINT <= self.pages + pages and _log_is_short(self.path)
+            self.pages = SHORT_LOG if is_overestimated else self.pages + pages
         return answers
 
     def _alone(self, job: Job, row: Write, *, may_wait: bool) -> list[Answer] | None:
@@ -281,6 +289,17 @@ class SQLiteFile:
         if job.if_unknown is None:
             return job.callback, None, self.refusal(why)
         return job.callback, job.if_unknown(why), None
+
+
+def _log_is_short(path: Path) -> bool:
+    """Return whether the WAL has at most `SHORT_LOG` pages. Its file is reused, and older frames have another salt."""
+    try:
+        with open(f"{path}-wal", "rb", buffering=0) as log:  # SQLite holds no lock on it that closing would release
+            page_size, salt = _LOG_HEADER.unpack(log.read(_LOG_HEADER.size))
+            frame = os.pread(log.fileno(), _FRAME_HEADER, _LOG_HEADER.size + SHORT_LOG * (_FRAME_HEADER + page_size))
+    except (OSError, struct.error):
+        return False
+    return bool(frame[8:16] != salt)
 
 
 def _is_busy(error: Exception) -> bool:

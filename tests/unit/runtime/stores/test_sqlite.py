@@ -510,3 +510,17 @@ async def test_close_completes_pending_writes(tmp_path: Path) -> None:
     await store.close()
     assert (await writing).outcome is Outcome.COMMITTED
     assert numbers_in(tmp_path / "state.db") == {"row": 1}
+
+
+async def test_checkpoints_follow_the_real_size_of_the_log(tmp_path: Path) -> None:
+    """Small rows share pages, also in a log file that is being reused."""
+    store = SQLiteStore(tmp_path / "state.db")
+    await store.open()
+    ids = [str(number) for number in range(CHECKPOINT)]
+    for rows, size, is_checkpointed in (ids, 10, False), (["large"], 4096 * CHECKPOINT, True), (ids, 20, False):
+        vers = await asyncio.gather(*(claim(store, id) for id in rows))
+        writes = [Write(id, ver, os.urandom(16), 1, bytes(size)) for id, ver in zip(rows, vers, strict=True)]
+        await asyncio.gather(*map(store.write, writes))
+        await store.due(0.0, None, 1)  # runs after any checkpoint
+        assert (store._file.pages == 0) == is_checkpointed
+    await store.close()
