@@ -53,6 +53,8 @@ class Batcher(Generic[A, R]):
         self._waiting: deque[tuple[A, Told[R]]] = deque()
         self._running = 0
         """Number of tasks still draining the queue. `_tasks` keeps a finished task for one more tick."""
+        self._is_expected = False
+        """Whether a task is scheduled to look at the queue, so that a new request need not start one."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def ask(self, request: A) -> R:
@@ -70,8 +72,13 @@ class Batcher(Generic[A, R]):
     def begin(self, request: A, callback: Told[R]) -> None:
         """Queue a request. The task that executes its group calls the callback."""
         self._waiting.append((request, callback))
+        if not self._is_expected:
+            self._add_task()
+
+    def _add_task(self) -> None:
         if self._running < self._at_once:
             self._running += 1
+            self._is_expected = True
             # The task serves many callers, so it must not inherit the context of the first caller's turn.
             task = asyncio.get_running_loop().create_task(self._run(), context=contextvars.Context())
             self._tasks.add(task)
@@ -85,6 +92,8 @@ class Batcher(Generic[A, R]):
     async def _run(self) -> None:
         try:
             while group := self._next():
+                if self._waiting:
+                    self._add_task()
                 answers: Sequence[R | Exception]
                 try:
                     answers = await self._do([request for request, _ in group])
@@ -102,12 +111,16 @@ class Batcher(Generic[A, R]):
                             "exception": error,
                         }
                         asyncio.get_running_loop().call_exception_handler(context)
+                if not self._waiting:  # the answered callers often come back at once, and a new task costs more
+                    self._is_expected = True
+                    await asyncio.sleep(0)
         finally:  # no await since the queue was found empty, so the next request starts a new task
+            self._is_expected = False
             self._running -= 1
 
     def _next(self) -> list[tuple[A, Told[R]]]:
         group: list[tuple[A, Told[R]]] = []
-        length = 0
+        length, self._is_expected = 0, False
         while self._waiting and len(group) < self._most:
             length += self._size(self._waiting[0][0])
             if group and length > self._most_bytes:
