@@ -302,19 +302,27 @@ class DurableCell(Cell):
             write = self._next_write(state, items) if has_changed or items else None
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # the runner hits the same error and reports it
+        value, runner.value = runner.value, None
+        if len(runner.context) > 1:
+            self.host.runners.discard(runner)
+        else:
+            self.host.runners.parked.append(runner)
         if write is None:
-            return self.finish_inline(runner)
-        saving = InlineSave(self, runner, write, state)
+            self._finish_inline()
+            return value
+        saving = InlineSave(self, value, write, state)
+        self.task = saving  # type: ignore[assignment]  # code outside a turn only compares or cancels its task
         self.is_saving = True
         begin(write, saving)
         return saving.inline_result()
 
     def saved(self, write: Write, state: bytes) -> None:
-        """Record that an inline save was committed."""
+        """End an inline turn whose write was committed."""
         self.is_saving = False
         self._ver += 1
         self._written(write, state)
         self._node_store.saved()
+        self._finish_inline()
 
     async def finish_save(self, write: Write, state: bytes, first: Awaitable[Written] | None = None) -> None:
         """Commit the write of an encoded state; see `commit`."""
@@ -328,13 +336,11 @@ class DurableCell(Cell):
         if self.reminders.known is not NO_REMINDERS:
             self.reminders.written()
 
-    def finish_inline(self, runner: Runner) -> Any:
-        """End a saved inline turn and return the handler's result."""
-        self.transaction = None
+    def _finish_inline(self) -> None:
+        self.transaction = self.task = self.current = None
         self.reminders.saved()
-        value, runner.value = runner.value, None
-        self._end_inline(runner)
-        return value
+        if self.queue or self.retiring is not None or self.fault is not None:
+            self.start()
 
     async def _run_handler(self, envelope: Envelope) -> Any:
         """Run any turn that was not started inline."""

@@ -1,85 +1,89 @@
-"""Saves an inline turn of a durable actor by callback, without waking a task.
+"""Saves an inline turn of a durable actor by callback, without a task.
 
-The turn's runner stays parked and reserved. If the write commits, the reply is sent and the runner is freed. If the
-write fails, its outcome is unknown, or the turn is cancelled, the runner wakes and handles that as for any other turn.
+The turn's runner is free as soon as the handler returns, so one runner serves any number of actors that save at once.
+If the write fails, its outcome is unknown, or the turn is cancelled, a runner handles that as for any other turn.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Generator
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ...actors.turn import set_turn
 from ..activation.cell import SUSPENDED
 from ..stores import Outcome, Write, Written
+from ..stores.interfaces import settle
 
 if TYPE_CHECKING:
-    from ..activation.runner import Job, Runner
     from .durable_cell import DurableCell
 
 __all__ = ["InlineSave", "Raised"]
 
+_COMMITTED = Outcome.COMMITTED  # looking up a member of an enum is slow
+
 
 class InlineSave:
-    """One pending save: a callback for the store, and an awaitable for the runner if it is woken."""
+    """One pending save, and the store's callback for it. It stands in for the cell's task, so the cell stays busy."""
 
-    __slots__ = ("_answer", "_cell", "_is_begun", "_runner", "_state", "_value", "_write")
+    __slots__ = ("_cell", "_has_runner", "_is_begun", "_is_cancelled", "_is_saved", "_state", "_value", "_write")
 
-    def __init__(self, cell: DurableCell, runner: Runner, write: Write, state: bytes) -> None:
-        """Reserve the runner, which holds the handler's result, until the write completes."""
+    def __init__(self, cell: DurableCell, value: Any, write: Write, state: bytes) -> None:
+        """Hold the handler's result `value` until the write of the encoded `state` has committed."""
         self._cell = cell
-        self._runner = runner
+        self._value = value
         self._write = write
         self._state = state
-        self._answer: asyncio.Future[Written] | None = None
-        """The write's result, which the runner awaits once it is woken."""
+        self._is_saved = self._is_cancelled = self._has_runner = False
         self._is_begun = False
         """Whether `run_now` has returned."""
-        self._value: Any = SUSPENDED
-        runner.kept_for = self
 
     def inline_result(self) -> Any:
         """Return the result for `run_now`: the handler's value if already saved, otherwise `SUSPENDED`."""
         self._is_begun = True
-        return self._value
+        return self._value if self._is_saved else SUSPENDED
 
     def __call__(self, written: Written | None, error: Exception | None, /) -> None:
         """Handle the store's result of the write."""
-        cell, runner = self._cell, self._runner
-        if self._answer is not None or cell.host.runners.is_closed:
-            return  # the turn was cancelled; the next activation finds out whether the write was applied
-        runner.kept_for = None
-        transaction = cell.transaction
+        cell = self._cell
+        if self._is_cancelled or cell.host.runners.is_closed:
+            return  # the next activation finds out whether the write was applied
+        transaction, envelope = cell.transaction, cell.current
         assert transaction is not None, "the turn lasts until it is saved"
-        assert cell.current is not None, "the saved turn is the running turn"
-        if written is not None and written.outcome is Outcome.COMMITTED and not transaction.has_effects:
-            sink, number = cell.current[3], cell.current[4]
-            cell.saved(self._write, self._state)
-            value = cell.finish_inline(runner)
-            if not self._is_begun:
-                self._value = value
-            elif sink is not None:
-                sink.reply(number, value)
+        assert envelope is not None, "the saved turn is the running turn"
+        if written is None or written.outcome is not _COMMITTED or transaction.has_effects:
+            self._start_runner(written, error)
             return
-        self._answer = answer = cell.host.loop.create_future()
-        if error is not None:
-            answer.set_exception(error)
-        else:
-            answer.set_result(written)
-        runner.give(partial(cell._drain, self))
+        self._is_saved = True
+        cell.saved(self._write, self._state)
+        if self._is_begun and (sink := envelope[3]) is not None:
+            sink.reply(envelope[4], self._value)
 
-    def cancelled(self) -> Job:
-        """See `KeepsRunner`."""
-        self._answer = self._cell.host.loop.create_future()
-        return partial(self._cell._drain, self)
+    def cancel(self) -> None:
+        """Cancel the turn, like `asyncio.Task.cancel`."""
+        self._is_cancelled = True
+        if not (self._has_runner or self._cell.host.runners.is_closed):
+            self._start_runner(None, None)
 
-    def __await__(self) -> Generator[Any, Any, Any]:
-        """Wait for the save; return the handler's value."""
-        assert self._answer is not None, "the runner was woken"
-        yield from self._cell.finish_save(self._write, self._state, self._answer).__await__()
-        value, self._runner.value = self._runner.value, None
-        return value
+    def _start_runner(self, written: Written | None, error: Exception | None) -> None:
+        """Let a runner finish the turn, given the result of the write's first attempt."""
+        cell = self._cell
+
+        async def finish() -> Any:
+            task = cell.task = asyncio.current_task()
+            assert task is not None
+            assert cell.transaction is not None
+            set_turn(cell.transaction.turn)
+            first: asyncio.Future[Written] = cell.host.loop.create_future()
+            if self._is_cancelled:
+                task.cancel()
+            else:
+                settle(first, written, error)
+            await cell.finish_save(self._write, self._state, first)
+            return self._value
+
+        self._has_runner = True
+        cell.host.runners.start(lambda: cell._drain(finish()))
 
 
 class Raised:

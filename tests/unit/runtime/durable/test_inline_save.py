@@ -12,6 +12,7 @@ import pytest_asyncio
 from ringcast import MAYBE_EXECUTED, CallError, StoreError, tell
 from ringcast.runtime.activation.runner import Runners
 from ringcast.runtime.durable.inline_save import InlineSave
+from ringcast.runtime.stores.interfaces import COMMITTED, Outcome, Told, Write, Written
 from tests.unit.runtime.activation.test_fence import fence
 from tests.unit.runtime.ledgers import Book, Ledger, books
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, gates
@@ -54,7 +55,8 @@ async def saving(book: Book, store: PromptTroubledStore, n: int) -> asyncio.Task
 
 def kept(place: Place) -> list[InlineSave]:
     """Return the turns that are being saved without a task."""
-    return [found for runner in runners(place).tasks.values() if isinstance(found := runner.kept_for, InlineSave)]
+    tasks: list[object] = [cell.task for cell in place.owner._host.walk()]
+    return [task for task in tasks if isinstance(task, InlineSave)]
 
 
 async def test_a_save_wakes_no_task(book: Book, store: PromptTroubledStore, place: Place) -> None:
@@ -63,6 +65,52 @@ async def test_a_save_wakes_no_task(book: Book, store: PromptTroubledStore, plac
     store.gate.set()
     assert await asked == 6
     assert kept(place) == []
+
+
+async def test_concurrent_saves_share_one_runner(store: PromptTroubledStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.activation.host.INLINE_WINDOW", 0.0)
+    async with books(LOCAL, store) as place:
+        many = [place.node.ref(Book, number) for number in range(50)]
+        for book in many:
+            await book.add(1)
+        before = len(runners(place).tasks)
+        store.gate.clear()
+        asked = asyncio.gather(*(book.add(number) for number, book in enumerate(many)))
+        await asyncio.sleep(0)
+        assert len(kept(place)) == 50
+        assert len(runners(place).tasks) == before < 50
+        store.gate.set()
+        assert await asked == list(range(1, 51))
+
+
+async def test_a_caller_yields_after_the_inline_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.activation.host.INLINE_WINDOW", 0.0)
+    monkeypatch.setattr(PromptTroubledStore, "begin", commit_at_once)
+    async with books(LOCAL, PromptTroubledStore()) as place:
+        book = place.node.ref(Book, "b")
+        await book.add(1)
+        other_work = asyncio.Event()
+        asyncio.get_running_loop().call_soon(other_work.set)
+        assert [await book.add(1) for _ in range(2)] == [2, 3]
+        assert other_work.is_set()
+
+
+def commit_at_once(store: object, write: Write, told: Told[Written]) -> None:
+    told(COMMITTED, None)
+
+
+async def test_a_cancellation_between_a_failed_write_and_its_runner_ends_the_turn(
+    book: Book, store: PromptTroubledStore, place: Place
+) -> None:
+    asked = await saving(book, store, 5)
+    (save,) = kept(place)
+    save(Written(Outcome.UNKNOWN, "the connection was lost"), None)
+    save._cell.retire("moved")
+    save._cell.cancel_turns()
+    with pytest.raises(CallError, match="its activation is ending") as caught:
+        await asked
+    assert caught.value.certainty is MAYBE_EXECUTED
+    store.gate.set()
 
 
 async def test_new_messages_wait_for_the_save(book: Book, store: PromptTroubledStore) -> None:
