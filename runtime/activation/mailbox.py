@@ -46,7 +46,7 @@ class Mailbox:
         self.key = key
         self.queue: Queue | None = None
         self.task: asyncio.Task[None] | None = None
-        """The task that is draining the mailbox, if any."""
+        """The task that is draining the mailbox, if any. An `InlineSave` may stand in for it, and has only `cancel`."""
         self.parked: OrderedDict[object, tuple[Envelope, asyncio.Future[None] | None]] | None = None
         """The local messages that wait for room, by `key_of`."""
         self.deferred: deque[Granter] | None = None

@@ -24,7 +24,7 @@ import asyncio.tasks
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, cast
 
 from ...actors.turn import Turn, current_turn, set_turn
 from .exit_guard import ExitGuard
@@ -52,14 +52,6 @@ swap_task = cast("Callable[[Any, Any], Any] | None", vars(asyncio.tasks).get("_s
 
 RUNNING: Final = cast("dict[Any, Any]", vars(asyncio.tasks).get("_current_tasks"))
 """The current task of each loop, for Python 3.11. Used directly: a wrapper would cost more than the swap."""
-
-
-class KeepsRunner(Protocol):
-    """A turn that reserves a parked runner while it waits for a callback."""
-
-    def cancelled(self) -> Job:
-        """Return the job to run after the reserved runner was cancelled. The job receives that cancellation."""
-        ...
 
 
 class Suspended:
@@ -98,7 +90,7 @@ class Suspended:
 class Runner:
     """A reusable task that executes turns."""
 
-    __slots__ = ("_job", "_park", "_pool", "context", "kept_for", "pump", "run", "step", "task", "value")
+    __slots__ = ("_job", "_park", "_pool", "context", "pump", "run", "step", "task", "value")
 
     pump: Generator[Any, Any, None]
     step: Step
@@ -112,8 +104,6 @@ class Runner:
         self.run = self.context.run
         self.value: Any = None
         """The result of the last handler that the pump finished, until it is taken."""
-        self.kept_for: KeepsRunner | None = None
-        """The turn for which this parked runner is reserved, if any."""
         self.renew()
         self.task: asyncio.Task[None] = asyncio.Task(self._live(), loop=pool.loop, context=self.context)
         pool.tasks[self.task] = self
@@ -156,9 +146,6 @@ class Runner:
                     if self._job is not None:
                         if not self._park.cancelled():
                             self.task.cancel()  # cancelled after `give`: pass it on to the adopted turn
-                    elif self.kept_for is not None:
-                        self._job, self.kept_for = self.kept_for.cancelled(), None
-                        self.task.cancel()
                     else:
                         pool.let_go(self)  # a stray cancel, from a turn that is over
                         return

@@ -26,10 +26,12 @@ def activities(cell: Cell) -> list[Activity]:
     """Describe the running turns of an actor."""
     now = monotonic()
     turns: list[tuple[str, float, str | None]] = []
-    if cell.current is not None and cell.task is not None:
+    if cell.current is not None and cell.is_saving:
+        turns.append((cell.current[0].name, cell.since, "the save of its state"))
+    elif cell.current is not None and cell.task is not None:
         runner = cell.host.runners.tasks.get(cell.task)
         line = _line(runner and runner.pump) or _line(cell.task.get_coro())  # an inline turn is inside the pump
-        turns.append((cell.current[0].name, cell.since, "the save of its state" if cell.is_saving else line))
+        turns.append((cell.current[0].name, cell.since, line))
     for envelope, task, since, _ in list(cell.side_turns)[:LISTED_MAX]:
         turns.append((envelope[0].name, since, _line(task.get_coro())))
     return [{"method": method, "seconds": round(now - since, 3), "at": at} for method, since, at in turns]

@@ -163,7 +163,10 @@ class Router:
             deadline = now + (message.options.timeout or self.ask_timeout)
             envelope: Envelope = (message, args, None, self.sink, number, deadline, (), None)
             value = NOT_NOW
-            if may_begin:
+            # A durable turn also starts after the window: if queued, it would occupy a task until it is saved.
+            if may_begin or (
+                not message.is_plain and cell.task is None and message.may_begin and self.loop.is_running()
+            ):
                 try:
                     value = cell.run_now(envelope, now)
                 except KeyboardInterrupt:
@@ -173,7 +176,9 @@ class Router:
                 if value is not NOT_NOW and value is not SUSPENDED:
                     if monotonic() >= self.gate.until_monotonic:
                         return self._answered_late(route, message, number, deadline, value)
-                    return (value if type(value) in SCALARS else self._answer(route, message, value),)
+                    if type(value) not in SCALARS:
+                        value = self._answer(route, message, value)
+                    return (value,) if may_begin else Answered((value,))
             call = self.calls[number] = Call(loop=self.loop)
             call.number = number
             call.deadline = deadline
