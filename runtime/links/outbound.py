@@ -393,7 +393,7 @@ class Outbound:
                     return
                 buffers: list[memoryview] = []
             elif type(value) is list:
-                frame, buffers = self.pack_lists([REPLY, number, value]), []
+                frame, buffers = self.pack_lists([REPLY, number, value]), []  # pyright: ignore[reportUnknownArgumentType]
             else:
                 frame, buffers = self.pack_parts([wire.REPLY, number, value])
             self._send_answer(number, frame, buffers)

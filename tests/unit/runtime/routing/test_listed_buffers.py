@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -33,7 +34,7 @@ class Mosaic(Actor):
 
 
 @pytest.mark.parametrize("count", [SHORTEST - 1, SHORTEST])
-@pytest.mark.parametrize("make", [bytearray, lambda size: np.zeros(size, "u1")], ids=["bytearray", "array"])
+@pytest.mark.parametrize("make", [bytearray, partial(np.zeros, dtype="u1")], ids=["bytearray", "array"])
 async def test_later_changes_reach_neither_an_argument_nor_a_reply(count: int, make: Any) -> None:
     tiles = [Tile(make(1 << 18)) for _ in range(count)]
     async with a_place(REMOTE) as place:
