@@ -343,7 +343,8 @@ class SupervisorSide:
         except CallError:
             up = started = 0
         directives = children.end_run(up, started or 1, monotonic(), is_certain=started > 0)
-        must_repeat = not started and not directives and children.awaited == run[0]
+        is_restarted = any(isinstance(directive, Start) for directive in directives)
+        must_repeat = not started and not is_restarted and children.awaited == run[0]
         self.execute(parent, children, directives)
         if must_repeat:
             await self._start_there(parent, children, run[0], rest)

@@ -36,6 +36,8 @@ class WatchedSide:
         self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
+        self._recent: set[tuple[str, Identity | None]] = set()
+        """The nodes that have added a watch since the last view. They may be members of a later view only."""
         self._notices = 0
         """The number of ended actors whose watchers are still being notified."""
         self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
@@ -51,7 +53,9 @@ class WatchedSide:
             if key not in self._host.kinds.named(name).cells:
                 return "ended"
         # A watch held by application code has no `run`: it keeps its number across incarnations of its node.
-        self._watchers.setdefault((name, key), {})[node, number] = None if run is None else (run[0], run[1])
+        identity = None if run is None else (run[0], run[1])
+        self._watchers.setdefault((name, key), {})[node, number] = identity
+        self._recent.add((node, identity))
         return None
 
     async def _on_unwatch(self, name: str, key: Any, node: str, number: int) -> None:
@@ -113,6 +117,7 @@ class WatchedSide:
 
     def view_changed(self, view: View) -> None:
         """Drop the watches held by nodes that are no longer in the view."""
+        self._recent.clear()
         self._host.run_in_slices(self._review(view))
 
     def _review(self, view: View) -> Job:
@@ -122,7 +127,8 @@ class WatchedSide:
             for watch in consume(list(watchers)):
                 if self._host.kinds.view is not view:
                     return  # the next view has its own review
-                if watch[0] not in ids or ((run := watchers.get(watch)) is not None and run not in runs):
+                node, run = watch[0], watchers.get(watch)
+                if (node not in ids or (run is not None and run not in runs)) and (node, run) not in self._recent:
                     self._forget(target, watch)
                 yield CHECK
             yield CHECK
