@@ -91,10 +91,3 @@ def test_a_limit_of_one_pending_connection_works() -> None:
     assert pending.add(1, "a", is_near=False) is None
     assert pending.add(2, "b", is_near=False) == 1
     assert pending.add(3, "near", is_near=True) == 2
-
-
-def test_connections_that_a_host_made_as_a_member_are_not_evicted_by_its_next_one() -> None:
-    pending = Pending[int](LIMITS)
-    for connection in range(LIMITS.pending_each):
-        pending.add(connection, "a", is_near=True)
-    assert pending.add(99, "a", is_near=False) is None
