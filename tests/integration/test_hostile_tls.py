@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.hostile_tls import PATIENCE, matrix
+from benchmarks.hostile_tls import LIMIT, PATIENCE, matrix
 from ringcast import NodeConfig
 from ringcast.discovery.transport import link
 
@@ -33,11 +33,12 @@ def _no_handshake_timeout(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: 
 
 async def test_nine_of_nine_are_refused_on_both_channels_and_reach_no_decoder() -> None:
     figures = await matrix(CONFIG)
+    assert figures.is_met, figures
     assert [(attempt.channel, attempt.refused) for attempt in figures.accepted] == [("A", False), ("M", False)]
     for channel in "AM":
         tried = [attempt for attempt in figures.attempts if attempt.channel == channel]
         assert {attempt.name for attempt in tried} == CASES
-        assert [attempt for attempt in tried if not attempt.refused] == []
+        assert [attempt for attempt in tried if not attempt.refused or attempt.seconds > LIMIT] == []
     assert figures.decoded == 0
     assert figures.is_untouched
 
