@@ -181,6 +181,7 @@ class Cell(Mailbox):
         try:
             if actor is None:
                 runner.run(self._make, now)
+                host.started(self)  # a simulation observes activations here
                 actor = self.actor
             self.number = self.turn = number = self.number + 1
             self.current = envelope
