@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import inspect
+import weakref
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextvars import Context
@@ -61,8 +62,11 @@ class DictHandle(Handle, Dict[Any, Any]):
         """By part, the keys and values that were set in this loop iteration, and their callers. They share a write."""
         self._setting = 0
         """The number of small sets in progress."""
-        self._is_serial = False
-        """Whether the last set had no other beside it. The next is then sent without waiting for others."""
+        self._serial_task: weakref.ref[asyncio.Task[Any]] | None = None
+        """The task whose last set had no other beside it. Its next is sent without waiting for others.
+
+        Another task may be the first of many. Sent ahead, it would split them into groups that wait for each other.
+        """
 
     def _part(self, number: int) -> Part:
         if number in self._gathered:
@@ -100,16 +104,17 @@ class DictHandle(Handle, Dict[Any, Any]):
         if self._limits is not None or len(packed) > GATHER_BYTES:
             await self._part(number).set_many({text: packed}, self._limits)
             return
-        is_alone = not self._setting
+        task = None if self._setting else asyncio.current_task()
+        alone = None if task is None else weakref.ref(task)
         self._setting += 1
         try:
-            if (is_alone and self._is_serial) or running_turn() is not None:  # a turn's call has the turn's deadline
+            if (alone and alone is self._serial_task) or running_turn() is not None:  # a turn's call has its deadline
                 await cast("DictPart", self._part(number)).set(text, packed)
             else:
                 await self._gather(number, text, packed)
         finally:
             self._setting -= 1
-            self._is_serial = is_alone and not self._setting
+            self._serial_task = None if self._setting else alone
 
     def _gather(self, number: int, text: str, packed: bytes) -> asyncio.Future[None]:
         """Add a value to its part's next write, and return a future for the outcome."""

@@ -169,3 +169,13 @@ async def test_buffered_and_stored_values_agree_with_a_plain_dict(node: Node) ->
         assert await values.get_many(keys) == model
         if step % 40 == 0:
             assert sorted([item async for item in values.items()]) == sorted(model.items())
+
+
+@on_one_node
+async def test_concurrent_sets_after_a_single_one_share_one_write(node: Node) -> None:
+    counts = node.dict("counts", int)
+    await counts.set(0, -1)
+    before = node.stats()["state_saves"]
+    await asyncio.gather(*(counts.set(0, number) for number in range(10)))
+    assert node.stats()["state_saves"] == before + 1
+    assert await counts.get(0) == 9
