@@ -181,6 +181,11 @@ async def open_streams(node: Node, size: int) -> list[AsyncGenerator[int]]:
     return streams
 
 
+def failed(call: asyncio.Task[None]) -> None:
+    call.exception()
+    events.tick()
+
+
 async def new_actors(size: int, measure: Measure) -> None:
     """Activate keyed actors, with the garbage collector running."""
     async with a_node() as node, measure(size):
@@ -300,6 +305,18 @@ async def fence(size: int, measure: Measure) -> None:
         await node.ref(Plain, 0).ping()
 
 
+async def fence_spawned(size: int, measure: Measure) -> None:
+    """End spawned actors that have `on_stop`; compare with fence."""
+    async with a_node() as node:
+        for _ in range(size):
+            await node.spawn(props(Polite))
+        events.expect(size)
+        async with measure(size):
+            node._membership.dissolve("a benchmark fences its node")
+            await events.wait()
+        await node.ref(Plain, 0).ping()
+
+
 async def beside_streams(size: int, measure: Measure) -> None:
     """Stop an actor while another has open streams."""
     async with a_node() as node:
@@ -354,11 +371,6 @@ async def cancel_queued(size: int, measure: Measure) -> None:
 
 async def expire(size: int, measure: Measure) -> None:
     """Time out the calls that wait for a busy actor."""
-
-    def failed(call: asyncio.Task[None]) -> None:
-        call.exception()
-        events.tick()
-
     async with a_node() as node:
         work = submit(node.ref(Desk, 0).work)
         desk = using(node.ref(Desk, 0), timeout=0.2 + size / 15_000)
@@ -368,6 +380,29 @@ async def expire(size: int, measure: Measure) -> None:
         async with measure(size):
             await events.wait()
         work.cancel()
+
+
+async def close_link(size: int, measure: Measure) -> None:
+    """Fail the calls that are pending on a connection when it closes."""
+    async with (
+        a_node() as node,
+        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], hosts=[], store=None) as caller,
+    ):
+        desks = range(size // SAMPLES)
+        await activate(caller, Desk, desks)
+        work = [submit(node.ref(Desk, key).work) for key in desks]
+        events.expect(size)
+        for key in desks:
+            for _ in range(SAMPLES):
+                submit(caller.ref(Desk, key).ping).add_done_callback(failed)
+            await caller.ref(Plain, 0).ping()
+        link = caller._parts.peers.links[node.id]
+        assert link.connection is not None
+        async with measure(size):
+            link.down(link.connection, "a benchmark closes it")
+            await events.wait()
+        for call in work:
+            call.cancel()
 
 
 async def bare_gather(size: int, measure: Measure) -> None:
@@ -475,12 +510,14 @@ CURVES = {
     "leave": Curve(leave, is_sliced=True),
     "join": Curve(join, is_sliced=True),
     "fence": Curve(fence, is_sliced=True),
+    "fence-spawned": Curve(fence_spawned, is_quick=False),
     "streams": Curve(beside_streams, is_sliced=True),
     "close-streams": Curve(close_streams, is_sliced=True),
     "long-poll": Curve(long_poll),
     "cancel": Curve(cancel),
     "cancel-queued": Curve(cancel_queued),
     "expire": Curve(expire, is_sliced=True, is_quick=False),
+    "close-link": Curve(close_link, largest=10_000, is_quick=False),
     "bare-gather": Curve(bare_gather, is_quick=False),
     "bare-wake": Curve(bare_wake, is_quick=False),
     "bare-cancel": Curve(bare_cancel, is_quick=False),

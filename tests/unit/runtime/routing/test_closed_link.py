@@ -1,0 +1,51 @@
+"""Many asks on a closed connection fail in slices."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ringcast import MAYBE_EXECUTED, Actor, CallError, Unreachable, submit
+from ringcast.runtime.flow.slices import TASKS_PER_SLICE
+from tests.unit.runtime.places import REMOTE, Place, raised
+from tests.unit.runtime.simulated_places import in_virtual_time
+
+COUNT = 5 * TASKS_PER_SLICE
+
+
+class Sleeper(Actor):
+    async def sleep(self, seconds: float) -> float:
+        await asyncio.sleep(seconds)
+        return seconds
+
+
+async def interrupted_calls(place: Place) -> list[asyncio.Task[float]]:
+    calls = [submit(place.node.ref(Sleeper, key).sleep, 2) for key in range(COUNT)]
+    await asyncio.sleep(1)
+    link = place.node._parts.peers.links[place.owner.id]
+    assert link.connection is not None
+    link.down(link.connection, "closed by the test")
+    assert COUNT / 2 < place.node.stats()["calls_pending"] < COUNT
+    return calls
+
+
+@in_virtual_time(REMOTE)
+async def test_all_fail_except_a_cancelled_call_and_a_new_one(place: Place) -> None:
+    *calls, cancelled = await interrupted_calls(place)
+    cancelled.cancel()
+    assert await place.node.ref(Sleeper, "new").sleep(0) == 0
+    for call in calls:
+        error = await raised(call)
+        assert isinstance(error, Unreachable)
+        assert error.certainty == MAYBE_EXECUTED
+    assert cancelled.cancelled()
+    assert place.node.stats()["calls_pending"] == 0
+
+
+@in_virtual_time(REMOTE)
+async def test_all_fail_if_the_node_leaves_meanwhile(place: Place) -> None:
+    calls = await interrupted_calls(place)
+    await place.node.leave()
+    for call in calls:
+        error = await raised(call)
+        assert isinstance(error, CallError)
+        assert error.certainty == MAYBE_EXECUTED
