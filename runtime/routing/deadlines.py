@@ -38,6 +38,8 @@ SCANS_PER_SECOND = 400_000
 """Maximum calls scanned per second. With very many pending calls, sweeps run less often."""
 SCAN_BATCH = 2000
 """The number of calls whose deadlines are compared in a short slice."""
+COPIES_PER_UNIT = 25
+"""The number of calls copied for one unit of cost. Copying very many takes a slice of its own."""
 SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
@@ -113,6 +115,7 @@ class Deadlines:
         soon = now + (1.0 - EARLY) * self._ask_timeout
         calls, late, checks = list(self._calls.values()), list[Call](), SLOW_CHECKS_MAX
         slow, late_remote = list[Call](), list[Call]()
+        yield len(calls) // COPIES_PER_UNIT
         while calls:
             near = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
             del calls[:SCAN_BATCH]

@@ -25,7 +25,7 @@ from ...actors.ref import display, is_spawned
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
 from ..flow.remote_load import RemoteLoad
-from ..flow.slices import BUDGET, CHECK, Job, consume
+from ..flow.slices import BUDGET, CHECK, TASK, TASKS_PER_SLICE, Job, consume
 from ..links.calls import Call, Parcel
 from ..links.route import NOTHING, Route
 from ..transport import frames as wire
@@ -556,19 +556,36 @@ class Routes:
             self._flush(route)
 
     def link_down(self, link: Link, why: str) -> None:
-        """Resend or fail the calls that were pending on a closed connection."""
+        """Resend or fail the calls that were pending on a closed connection.
+
+        Many asks fail in slices. Resends and streams cannot wait: later messages or items would overtake them.
+        """
         for route in link.routes:
             route.credit = route.kept = 0
             route.held = 0
-        for number, call in list(self._calls.items()):
+        later: list[Call] = []
+        failed = 0
+        for call in list(self._calls.values()):
             if call.link is not link or call.is_waiting:
                 continue
             if call.parcel is not None and self._may_run_again(call):
                 self._resend(call)
-                continue
-            self._lose(number, call, link.peer, why)
+            elif failed >= TASKS_PER_SLICE and type(call) is Call:
+                later.append(call)
+            else:
+                failed += 1
+                self._lose(call.number, call, link.peer, why)
+        if later:
+            self.host.run_in_slices(self._lose_each(later, link, why))
         if any(route.waiting for route in link.routes):
             link.connect_soon()
+
+    def _lose_each(self, calls: list[Call], link: Link, why: str) -> Job:
+        """Fail the asks of a closed connection, except those that have ended or were rerouted meanwhile."""
+        for call in consume(calls):
+            if self._calls.get(call.number) is call and call.link is link and not call.is_waiting:
+                self._lose(call.number, call, link.peer, why)
+            yield TASK
 
     def _lose(self, number: int, call: Call, node: str, why: str) -> None:
         """Fail a call that may or may not have run."""
