@@ -194,6 +194,4 @@ def serve(role: str, cluster: str, *more: str) -> None:
 
 
 if __name__ == "__main__":
-    from benchmarks.speed import activations  # its classes must have the same names in every process
-
-    activations.serve(*sys.argv[3:])
+    serve(*sys.argv[3:])
