@@ -101,6 +101,12 @@ def fallback_name(cls: type) -> str | None:
     return name if cls.__module__ == main_module_name() and find_class(name) is cls else None
 
 
+def are_script_copies(one: type, other: type) -> bool:
+    """Return whether one class is from the running script, and the other is its copy from importing the script."""
+    is_pair = any({one.__module__, other.__module__} == {main, main_module_name()} for main in MAIN_MODULES)
+    return is_pair and one.__qualname__ == other.__qualname__
+
+
 def travels_by_value(cls: type) -> bool:
     """Return whether `cls` must be sent by value because other processes cannot import it."""
     if cls in adopted_names:

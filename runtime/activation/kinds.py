@@ -17,7 +17,7 @@ from ringcast.errors import NOT_SENT, CodecError, Unreachable
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
 from ...actors.keys import key_for
 from ...actors.messages import HandlerOptions, Message
-from ...actors.naming import NAME_MAX, class_blob, class_from_blob
+from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob
 from ...actors.placement import Labels
 from ...actors.props import require_concrete, unsubscripted
 from ...actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
@@ -187,13 +187,19 @@ class Kinds:
         return self.ref_by_name(name, key, node)
 
     def of(self, actor: ActorType) -> Kind:
-        """Return the node's record of an actor class that is in this process."""
+        """Return the node's record of an actor class that is in this process.
+
+        A script that imports itself defines each class twice. The node keeps the copy that it used first, because the
+        handlers of one copy cannot run on instances of the other.
+        """
         kind = self.by_name.get(actor.name)
         if kind is None:
             kind = self.by_name[actor.name] = Kind(actor.name, actor)
         elif kind.actor is not actor:  # known by name until now, or a reloaded module
             if kind.is_here:
-                self._keyed.pop(kind.actor.cls, None)
+                if are_script_copies(kind.actor.cls, actor.cls):
+                    return kind
+                self._keyed = {cls: known for cls, known in self._keyed.items() if known[1] != kind.name}
             kind.replace(actor)
         return kind
 
@@ -260,7 +266,7 @@ class Kinds:
                 f"{cls.__qualname__} needs {', '.join(actor.required)} to be made, so it cannot be activated by its "
                 f"name; give the constructor defaults, or start it with spawn(props({cls.__qualname__}, …))"
             )
-        self._keyed[cls] = ref_class(actor), self.of(actor).name
+        self._keyed[cls] = ref_class(self.of(actor).actor), actor.name
         return self._keyed[cls]
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:

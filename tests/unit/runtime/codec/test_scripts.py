@@ -88,3 +88,39 @@ def test_without_a_definition_only_a_guarded_script_is_imported(
     assert script_class("with_guard:Job", b"") is sys.modules.pop("with_guard").Job
     with pytest.raises(CodecError, match="move the class to a module"):
         script_class("without_guard:Job", b"")
+
+
+ACTORS_TWICE = """
+import asyncio
+from ringcast import Actor, Node, props
+
+class Base(Actor):
+    async def module(self):
+        return __name__
+
+class One(Base):
+    async def module(self):
+        return await super().module()
+
+class Two(One):
+    pass
+
+async def main():
+    import twice
+    async with Node(cluster="twice", discovery=[]) as node:
+        for copies in (One, twice.One), (twice.Two, Two):
+            refs = [node.ref(cls, key) for cls in copies for key in (0, cls.__module__)]
+            refs += [await node.spawn(props(cls)) for cls in copies]
+            assert {await ref.module() for ref in refs} == {copies[0].__module__}
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+def test_a_node_runs_one_copy_of_an_actor_class_whose_script_imports_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "twice.py").write_text(ACTORS_TWICE)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    subprocess.run([sys.executable, str(tmp_path / "twice.py")], check=True, timeout=60)
