@@ -214,6 +214,8 @@ class WatchHandover:
                 self._replace(now)
                 for backup in now.backups:
                     updates.setdefault(backup, []).append(now)
+                    if len(updates[backup]) == BATCH:  # the old backups are deleted already, so do not wait for all
+                        self._host.background(self._send(backup, updates.pop(backup)))
             yield TASK
         for backup, records in updates.items():
             self._host.background(self._send(backup, records))
