@@ -179,6 +179,8 @@ def main(arguments: list[str]) -> int:
         parser.error(f"no such curve: {' '.join(sorted(unknown))}; there are {' '.join(CURVES)}")
     if options.quick and (options.svg or options.full):
         parser.error("--quick measures no time: leave out --svg and --full")
+    if options.quick and "expire" in options.curves:
+        parser.error("--quick turns off the sweep for timeouts, which the curve expire needs")
     os.environ.setdefault("RINGCAST_LOG", "critical")
     gc.freeze()  # as `ringcast.run` does
     if options.quick:

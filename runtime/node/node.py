@@ -647,15 +647,24 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             self._first_view.set_result(None)
 
     def _accept(self, sock: socket.socket, channel: bytes) -> None:
+        if self._state == "stopped":
+            sock.close()
+            return
+        parts = self._parts
+        # Peers may receive the view that admits this node before this node does.
         if channel == LINKS:
-            # Peers may receive the view that admits this node before this node does.
-            self._parts.peers.incarnation = self._parts.peers.incarnation or self._membership.me.incarnation
-            self._host.background(self._parts.peers.accept(sock))
-        elif channel == CONTROL:
-            self._host.background(self._control.serve(sock))
-        else:
-            assert channel == CLIENTS, "the membership hands over only known channels"
-            self._host.background(self._parts.gateway.accept(sock))
+            parts.peers.incarnation = parts.peers.incarnation or self._membership.me.incarnation
+        take = {LINKS: parts.peers.accept, CONTROL: self._control.serve, CLIENTS: parts.gateway.accept}[channel]
+
+        def close(_: object) -> None:
+            sock.close()
+
+        async def serve() -> None:
+            task.remove_done_callback(close)
+            await take(sock)
+
+        task = self._host.background(serve())
+        task.add_done_callback(close)  # for a task that is cancelled before it starts
 
     def _membership_failed(self, error: BaseException) -> None:
         self._log.critical("the membership has failed, so this node stops", exc_info=error)

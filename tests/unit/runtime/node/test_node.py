@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
 import sys
 import threading
 from typing import Any, cast
@@ -30,6 +31,7 @@ from ringcast import (
     using,
 )
 from ringcast.discovery.profile import LAN, LOCAL, WAN, Profile
+from ringcast.security.channels import CLIENTS, CONTROL, LINKS
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, new_cluster, raised
 
 
@@ -364,3 +366,15 @@ async def test_stats_are_numbers(place: Place) -> None:
     assert all(isinstance(value, (int, float)) for value in stats.values())
     assert stats["actors"] == 1
     assert stats["activations"] == 1
+
+
+@pytest.mark.parametrize("channel", [LINKS, CONTROL, CLIENTS])
+async def test_a_connection_that_arrives_while_the_node_stops_is_closed(channel: bytes) -> None:
+    with socket.socket() as early, socket.socket() as late:
+        async with Node(discovery=[]) as node:
+            before = asyncio.all_tasks()
+            node._accept(early, channel)
+            (serving,) = asyncio.all_tasks() - before
+            serving.cancel()
+        node._accept(late, channel)
+        assert early.fileno() == late.fileno() == -1

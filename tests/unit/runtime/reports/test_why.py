@@ -70,6 +70,7 @@ async def test_a_chain_is_followed_over_three_nodes_until_one_is_silent() -> Non
             call = asyncio.create_task(c.ref(Clerk, first).delegate(rest, how))
             await asyncio.sleep(0.5)
             await tell(c.ref(Clerk, rest[1]).ping)
+            await asyncio.sleep(0.1)  # the tell may need a new link
             found = await why(c.node(1), f"Clerk {first}")
             assert [link["node"] for link in found["chain"]] == [c.node(1).id, c.node(2).id]
             assert found["chain"][0]["callers"] == {found["actor"]: 1}
