@@ -62,7 +62,7 @@ def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Pro
             raise TypeError(f"{actor_class.__qualname__} has no constructor of its own; it takes no arguments")
     else:
         try:
-            _check_call(actor_class.__init__, len(args), *kwargs)
+            _check_call(actor_class.__init__, len(args), *kwargs.keys())
         except TypeError as error:
             raise TypeError(f"props({actor_class.__qualname__}, …): {error}") from None
     return Props(cast("type[ActorT]", actor_class), args, dict(kwargs))

@@ -132,7 +132,9 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
                 timeout=LIMIT,
             )
     assert blocked.returncode == 1
-    assert f"{node.id} ({node.address}) does not answer, and may use the old key: no answer within" in blocked.stderr
+    _, _, cause = blocked.stderr.partition(f"{node.id} ({node.address}) does not answer, and may use the old key: ")
+    # The second text appears once the node's watchdog has noticed the blocked loop.
+    assert cause.startswith(("no answer within", f"The event loop of node {node.id} has stood still")), blocked.stderr
     assert "stop any node that does not answer" in blocked.stderr
     assert len(Secret.read(path).keys) == 2
 
