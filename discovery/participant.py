@@ -269,7 +269,6 @@ class Participant:
         effects = self._route([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
         effects += self._route(self._swim.tick(now), now)
         effects += self._route(self._agreement.tick(now), now)
-        self._agreement.align_renewal(self._swim.next_probe_at, now)
         effects += self._route(self._handoff.tick(now), now)
         return effects + self._route(self._contacts.tick(now), now)
 

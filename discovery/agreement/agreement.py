@@ -280,11 +280,6 @@ class Agreement:
             effects += self._announce_lineage(now)
         return self._conclude(effects, now)
 
-    def align_renewal(self, probe_at: float, now: float) -> None:
-        """Bring the lease renewal forward to the next probe, so that an idle node wakes once per interval."""
-        if self._state is not None and now < probe_at:
-            self._state.align_renewal(probe_at)
-
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         if self._has_departed:

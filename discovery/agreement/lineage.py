@@ -384,11 +384,6 @@ class LineageState:
             effects += self._resend_request(now)
         return effects + self.voting.tick(now)
 
-    def align_renewal(self, probe_at: float) -> None:
-        """Renew no later than `probe_at`, if probes and renewals have one interval and so stay together."""
-        in_step = self._profile.probe_interval == self._profile.renewal
-        self._lease.renew_at = min(self._lease.renew_at, probe_at) if in_step else self._lease.renew_at
-
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""
         deadlines = [

@@ -120,11 +120,6 @@ class Swim:
         peer = self._peers.get(claim.id)
         return peer is not None and peer.claim.incarnation > claim.incarnation
 
-    @property
-    def next_probe_at(self) -> float:
-        """The earliest start of the next probe."""
-        return self._next_probe_at
-
     # Events
 
     def receive(self, envelope: Envelope, now: float, *, by_tcp: bool) -> list[Effect]:

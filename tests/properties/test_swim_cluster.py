@@ -717,6 +717,7 @@ def test_the_smaller_side_of_a_partition_stops_and_comes_back_anew(
 @pytest.mark.slow
 @bounded
 @given(seed=seeds, size=st.sampled_from([2, 4, 6]))
+@example(seed=77, size=4)  # evicts a member if leases are renewed in step with probes
 def test_two_halves_of_one_size_both_stop_and_continue_in_the_same_view(seed: int, size: int) -> None:
     network = cluster(seed, size)
     view = network.hosts["0"].participant.view

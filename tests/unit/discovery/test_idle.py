@@ -1,4 +1,4 @@
-"""An idle member wakes once per interval, and probes and renews its lease each time."""
+"""An idle member wakes only to probe, to renew its lease and to exchange its state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def participant(name: str, *, joins: bool) -> Participant:
     return Participant(me, LOCAL, random.Random(name), 0.0, shares_of=lambda view, node: {}, founding=founding)
 
 
-def test_probes_and_renewals_share_one_wake_up() -> None:
+def test_an_idle_member_wakes_only_to_send() -> None:
     a, b, now = participant("a", joins=False), participant("b", joins=True), 0.0
     b.found("a:1", now)
     ticks: list[set[type]] = []
@@ -34,5 +34,6 @@ def test_probes_and_renewals_share_one_wake_up() -> None:
             if isinstance(effect, Send | SendUdp):
                 to, envelope = b if sender is a else a, Envelope(sender.sender, effect.message, effect.claims)
                 queue += [(to, answer) for answer in to.receive(envelope, now, by_tcp=isinstance(effect, Send))]
-    assert ticks.count({Ping, Renew}) == 10 / LOCAL.renewal
-    assert len(ticks) == 10 / LOCAL.renewal + 10 / LOCAL.full_exchange_interval
+    assert sum(Ping in sent for sent in ticks) == 10 / LOCAL.probe_interval
+    assert sum(Renew in sent for sent in ticks) == 10 / LOCAL.renewal
+    assert all(ticks)
