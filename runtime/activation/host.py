@@ -615,7 +615,12 @@ class Host:
         while True:
             self.lifecycle.refuse_spawns()
             self._retired.clear()
+            activations = self.activations
             is_awaited = await self._retire_all()
+            if self.activations != activations:
+                # A node that is cut off still owns its keys, so queued messages recreate each retired cell at once.
+                self._retired.clear()
+                is_awaited = True
             left, count = end - monotonic(), self.count()
             if left <= 0 or not count:
                 break
