@@ -47,8 +47,11 @@ def _run(peer: str, work: str, scale: float, postgresql: str) -> Iterator[tuple[
             with socket.create_server(("127.0.0.1", 0)) as free:
                 env["ERL_FLAGS"] = f"-start_epmd false -erl_epmd_port {free.getsockname()[1]}"
             command = ["erl", "-noshell", "-run", "with_erlang", "main"]
-        printed = subprocess.check_output([*command, work, f"{scale:f}"], cwd=folder, env=env, timeout=LIMIT_S)
-    for line in printed.decode().splitlines():
+        command += [work, f"{scale:f}"]
+        done = subprocess.run(command, cwd=folder, env=env, timeout=LIMIT_S, stdout=subprocess.PIPE)
+    if done.returncode:
+        print(f"{peer} failed in the workload {work}, with the error above", file=sys.stderr)
+    for line in done.stdout.decode().splitlines():
         name, unit, value = line.split("|")
         yield name, unit, float(value)
 
