@@ -32,6 +32,9 @@ EMPTY = b"\x92\x90\x80"
 class Worker:
     """A `Stepper` with a given number of steps, each using a given CPU time."""
 
+    spent = 0.0
+    """The nominal seconds of all workers' steps."""
+
     def __init__(self, quota: TimeQuota, steps: int, seconds: float = 0.0) -> None:
         self.quota = quota
         self.left = steps
@@ -43,6 +46,7 @@ class Worker:
         until = time.thread_time() + self.seconds
         while time.thread_time() < until:
             pass
+        Worker.spent += self.seconds
         self.left -= 1
         if not self.left:
             self.done.set()
@@ -50,6 +54,12 @@ class Worker:
 
     def hold(self) -> None:
         self.held += 1
+
+
+@pytest.fixture
+def exact_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Charge steps their nominal time. Real CPU time includes interrupts and young garbage collections."""
+    monkeypatch.setattr("ringcast.runtime.clients.pace.thread_time", lambda: Worker.spent)
 
 
 def test_a_quota_refills_over_time() -> None:
@@ -74,6 +84,7 @@ async def test_work_that_fits_a_slice_runs_at_once() -> None:
     assert not worker.held
 
 
+@pytest.mark.usefixtures("exact_steps")
 async def test_others_are_served_between_slices_and_clients_take_turns() -> None:
     pace, order = Pace(), list[str]()
     one, two = (Worker(TimeQuota(1), 40, 0.0002) for _ in range(2))
@@ -96,6 +107,7 @@ async def test_others_are_served_between_slices_and_clients_take_turns() -> None
     assert all(abs(int(left) - int(right)) <= 3 for left, right in map(str.split, order))
 
 
+@pytest.mark.usefixtures("exact_steps")
 async def test_new_input_does_not_wait_behind_the_backlog() -> None:
     pace, heavy, light = Pace(), Worker(TimeQuota(1), 10, SLICE), Worker(TimeQuota(1), 1)
     pace.enter(heavy)
@@ -106,6 +118,7 @@ async def test_new_input_does_not_wait_behind_the_backlog() -> None:
     await heavy.done.wait()
 
 
+@pytest.mark.usefixtures("exact_steps")
 async def test_a_queued_client_is_paused_once_per_wait() -> None:
     pace = Pace()
     crowd = [Worker(TimeQuota(1), 2, 0.00005) for _ in range(300)]
@@ -132,6 +145,7 @@ async def test_long_steps_use_only_their_own_clients_quota() -> None:
     await beside.done.wait()
 
 
+@pytest.mark.usefixtures("exact_steps")
 async def test_short_steps_are_not_rationed() -> None:
     pace, worker = Pace(), Worker(TimeQuota(0.000_001), 200, LONG / 4)
     pace.enter(worker)
