@@ -144,7 +144,7 @@ class Open(Actor, expose=True):
 
 
 class Inside(Actor, expose=True):
-    """What the honest caller asks."""
+    """The actor that the honest caller asks."""
 
     asks = 0
 

@@ -56,7 +56,7 @@ class Consumers:
         self.processes: dict[str, asyncio.subprocess.Process] = {}
         self.handled = {"queue": Counter[int](), "topic": Counter[int]()}
         self.published = Counter[int]()
-        """What other members have published and seen acknowledged."""
+        """Counts the messages that other members have published and seen acknowledged."""
         self._readers: dict[str, asyncio.Task[None]] = {}
 
     async def add(self) -> None:

@@ -42,7 +42,7 @@ class ClusterEvents:
         self._on_view, self._on_event, self._on_failure = on_view, on_event, on_failure
         self._is_fencing = False
         self._deferred: deque[Callable[[], object]] = deque()
-        """What the membership has decided since a fence that is still running."""
+        """Callbacks from the membership thread that wait for the running fence to end."""
         options, config = parts.options, parts.config
         self.membership = Membership(
             trust=options.trust,

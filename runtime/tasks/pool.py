@@ -49,7 +49,7 @@ class WorkerPool:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node, self._data_dir = node, data_dir
         self.lineage = ""
-        """That of the current view. It is random and equal on all members, so it serves as the hash seed."""
+        """The cluster's lineage id, used as the workers' hash seed: it is random, and equal on all members."""
         self._folders: list[str] = []
         self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.lineage)))
         self._lock = threading.Lock()
