@@ -317,6 +317,34 @@ async def fence_spawned(size: int, measure: Measure) -> None:
         await node.ref(Plain, 0).ping()
 
 
+async def fence_tree(size: int, measure: Measure) -> None:
+    """End a supervisor and its children, each of which has a task; compare with fence."""
+    async with a_node() as node:
+        await a_tree(node, House, size)
+        await node.ref(Polite, 0).ping()
+        events.expect(1)
+        async with measure(size):
+            node._membership.dissolve("a benchmark fences its node")
+            await events.wait()
+            await node.ref(Plain, 0).ping()
+
+
+async def refuse(size: int, measure: Measure) -> None:
+    """Fail the calls that wait for a spawned actor when it is stopped."""
+    async with a_node() as node:
+        desk = await node.spawn(props(Desk))
+        await desk.ping()
+        work = submit(desk.work)
+        events.expect(size)
+        for _ in range(size):
+            submit(desk.ping).add_done_callback(failed)
+        stopping = asyncio.create_task(node.stop(desk))
+        async with measure(size):
+            work.cancel()
+            await events.wait()
+        await stopping
+
+
 async def beside_streams(size: int, measure: Measure) -> None:
     """Stop an actor while another has open streams."""
     async with a_node() as node:
@@ -327,6 +355,17 @@ async def beside_streams(size: int, measure: Measure) -> None:
                 await node.stop(ref)
         for stream in streams:
             await stream.aclose()
+
+
+async def beside_finished(size: int, measure: Measure) -> None:
+    """Stop an actor while the application keeps finished tasks."""
+    async with a_node() as node:
+        finished, _ = await asyncio.wait([asyncio.create_task(asyncio.sleep(0)) for _ in range(size)])
+        refs = [await node.spawn(props(Plain)) for _ in range(SAMPLES)]
+        async with measure(SAMPLES):
+            for ref in refs:
+                await node.stop(ref)
+        finished.clear()
 
 
 async def close_streams(size: int, measure: Measure) -> None:
@@ -510,8 +549,11 @@ CURVES = {
     "leave": Curve(leave, is_sliced=True),
     "join": Curve(join, is_sliced=True),
     "fence": Curve(fence, is_sliced=True),
-    "fence-spawned": Curve(fence_spawned, is_quick=False),
+    "fence-spawned": Curve(fence_spawned, is_sliced=True),
+    "fence-tree": Curve(fence_tree, is_sliced=True, is_quick=False),
+    "refuse": Curve(refuse, is_sliced=True),
     "streams": Curve(beside_streams, is_sliced=True),
+    "finished": Curve(beside_finished, is_sliced=True, is_quick=False),
     "close-streams": Curve(close_streams, is_sliced=True),
     "long-poll": Curve(long_poll),
     "cancel": Curve(cancel),

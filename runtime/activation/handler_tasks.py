@@ -33,6 +33,10 @@ Task = asyncio.Task[Any]
 
 SCAN_MAX = 100
 """The number of tasks on a loop above which they are indexed."""
+REGISTRY_MAX = 5000
+"""The same limit for all task objects of the process. A scan also passes finished tasks and those of other loops."""
+SPARSE_BYTES = 256 << 10
+"""The size of asyncio's set of tasks above which its empty slots slow a scan down."""
 INDEX_AT = 1000
 """The number of tasks of turns at which the index starts although no activation ends, so that its start is short."""
 AUDIT_DELAY = 1.0
@@ -49,8 +53,9 @@ def tasks_by_cell(host: Host) -> Mapping[Cell, Collection[Task]]:
         index.audit_later()
         return index.by_cell
     unfinished = _unfinished(loop)
-    tasks = set(islice(unfinished, SCAN_MAX + 1))
-    if are_many := len(tasks) > SCAN_MAX:
+    is_crowded = len(_registry() or ()) > REGISTRY_MAX
+    tasks = set(islice(unfinished, 0 if is_crowded else SCAN_MAX + 1))
+    if are_many := is_crowded or len(tasks) > SCAN_MAX:
         turn_tasks: TurnTasks | None = getattr(loop.get_task_factory(), "turn_tasks", None)
         tasks.update(unfinished if turn_tasks is None else turn_tasks.unfinished())
     found: dict[Cell, list[Task]] = {}
@@ -189,21 +194,28 @@ class TaskIndex:
             yield CHECK
 
 
+def _registry() -> set[weakref.ref[Task]] | None:
+    """Return asyncio's private set of all tasks, or None if it has none that is complete."""
+    names = vars(asyncio.tasks)
+    tasks = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
+    return None if tasks is None or names.get("_eager_tasks") else tasks.data
+
+
 def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
     """Yield the loop's tasks, possibly among finished ones, those of other loops, and None.
 
     Before Python 3.14, `asyncio.all_tasks` takes a microsecond per task. Copying its weak references is far faster.
     """
-    names = vars(asyncio.tasks)
-    registry = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
-    if registry is None or names.get("_eager_tasks"):
+    if (registry := _registry()) is None:
         yield from asyncio.all_tasks(loop)
         return
+    if len(registry) <= REGISTRY_MAX and sys.getsizeof(registry) > SPARSE_BYTES:
+        registry.difference_update(())  # shrinks the set's table, which keeps the size of the largest burst of tasks
     # A few mostly tell whether there are many. `chain` starts iterating inside `set`, so no other thread runs between.
-    first: set[weakref.ref[Task]] = set(islice(chain(registry.data), 2 * SCAN_MAX))
+    first: set[weakref.ref[Task]] = set(islice(chain(registry), 2 * SCAN_MAX))
     yield from (ref() for ref in first)
     if len(first) == 2 * SCAN_MAX:
-        yield from (ref() for ref in consume(list(registry.data)) if ref not in first)
+        yield from (ref() for ref in consume(list(registry)) if ref not in first)
 
 
 def _unfinished(loop: asyncio.AbstractEventLoop) -> Iterator[Task]:

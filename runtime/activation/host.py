@@ -33,7 +33,7 @@ from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Scheduler, Throttle
-from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume, run_slice, run_to_end
+from ..flow.slices import BUDGET, CHECK, SHORT, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_slice, run_to_end
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .envelope import Envelope, Sink
@@ -57,6 +57,8 @@ DRAIN_FEW = 50
 """Up to this many remaining cells are checked again after each one that ends."""
 DRAIN_CHECKS_PER_SECOND = 100_000
 """Maximum cells checked per second while the node waits for them to end."""
+FEW_WAITING = 100
+"""The most messages of an ended activation that are forwarded or failed in one loop iteration."""
 STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
@@ -118,6 +120,8 @@ class Host:
         self._idle_sweep = IdleSweep(self)
         self._background: dict[asyncio.Task[None], None] = {}
         self._is_drained = False
+        self.spawned_while_fencing: list[Cell] | None = None
+        """The actors that were spawned since `fence_activations` began; None at other times."""
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
 
@@ -418,7 +422,7 @@ class Host:
             if cell.is_registered and is_due(cell):
                 if tasks is None:
                     tasks = tasks_by_cell(self)
-                cost += UPDATE * (1 + len(cell.queue or ()))
+                cost += UPDATE * (1 + cell.waiting)
                 self.retire_now(cell, reason, tasks)
                 if cell.is_registered:
                     cost += TASK
@@ -439,12 +443,13 @@ class Host:
             and not cell.side
             and cell.spawn_state is None
             and not cell.children
+            and cell.waiting <= FEW_WAITING
             and (cell.actor is None or type(cell.actor).on_stop is Actor.on_stop)
             and cell not in tasks
         ):
             cell.retiring = reason
             cell.cancel_timers()
-            self._remove(cell, reason)
+            self.remove(cell, reason)
             cell.actor = None  # breaks the cycle through the actor's context, so no garbage collection is needed
         else:
             cell.retire(reason)
@@ -481,14 +486,17 @@ class Host:
 
     async def _release(self, cell: Cell, reason: str) -> None:
         await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # children kept for a restart
+        if cell.waiting > FEW_WAITING:
+            with contextlib.suppress(asyncio.CancelledError):  # the time to move is over: `remove` does the rest
+                await run_to_end(self._shorten_mailbox(cell, reason))
         cell.task = None
         if cell.retiring == FENCED:
-            return  # `fence` has already removed the cell
-        self._remove(cell, reason)
+            return  # fencing has already removed the cell
+        self.remove(cell, reason)
         if cell.spawn_state is not None:
             self.lifecycle.released(cell, reason)
 
-    def _remove(self, cell: Cell, reason: str) -> None:
+    def remove(self, cell: Cell, reason: str) -> None:
         """Unregister a cell, and redeliver or fail the messages left in its mailbox."""
         cells = cell.kind.cells
         if cells.get(cell.key) is cell:
@@ -496,19 +504,33 @@ class Host:
             cell.kind.pages.remove(cell, cell.page)
             cell.kind.ended_turns += (cell.number or 1) - 1
         cell.settle()
-        if cell.spawn_state is not None and reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node:
-            for envelope in cell.take_rest():
-                if not self.lifecycle.is_notice(envelope):
-                    self.lifecycle.seek(cell, envelope)
-        elif cell.spawn_state is not None:
-            cell.refuse_rest(lambda envelope: stopped(cell, envelope))
-        else:
-            for envelope in cell.take_rest():
-                if not self.lifecycle.is_notice(envelope):
-                    self.redeliver(cell.kind, cell.key, envelope)
+        self._pass_on(cell, reason)
         self.lifecycle.removed(cell, reason)
         self.ownership.leave(cell)
         self.note_retired(cell)
+
+    def _shorten_mailbox(self, cell: Cell, reason: str) -> Job:
+        """Pass on the messages of an ended activation. The cell stays, so that later messages queue behind them."""
+        for _ in range(cell.waiting // TASKS_PER_SLICE):
+            is_owned = cell.spawn_state is None and self.kinds.owner_or_none(cell.kind, cell.key) == self.node_id
+            if is_owned or not cell.is_registered:
+                return  # the messages go to the next activation here, which needs this cell's place
+            self._pass_on(cell, reason, TASKS_PER_SLICE)
+            yield BUDGET
+
+    def _pass_on(self, cell: Cell, reason: str, limit: int | None = None) -> None:
+        """Redeliver or fail the waiting messages of an ended activation, or the first `limit` of them."""
+        spawn_state = cell.spawn_state
+        if spawn_state is not None and not (reason in ("leaving", FENCED) and spawn_state.outlives_its_node):
+            cell.refuse_rest(partial(stopped, cell), limit)
+            return
+        for envelope in cell.take_rest(limit):
+            if self.lifecycle.is_notice(envelope):
+                continue
+            if spawn_state is None:
+                self.redeliver(cell.kind, cell.key, envelope)
+            else:
+                self.lifecycle.seek(cell, envelope)
 
     def redeliver(self, kind: Kind, key: Any, envelope: Envelope) -> None:
         """Deliver a message of a removed cell to a new activation, here or on the new owner."""
@@ -541,73 +563,6 @@ class Host:
         method = envelope[0].name
         what = f"{actor}.{method} was not begun: node {self.node_id} leaves, and no other can run it"
         return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=self.node_id)
-
-    def fence_keyed(self) -> Job:
-        """Do most of the work of `fence` in slices. The gate must stay shut from before this job until after `fence`.
-
-        It leaves out supervision trees, which end as a whole, and cells whose messages would create the next cell.
-        """
-        tasks: Container[Cell] | None = None
-        cost = 0
-        for cell in self.walk():
-            cost += UPDATE
-            if cell.is_registered and cell.spawn_state is None and cell.children is None and not cell.queue:
-                if tasks is None:
-                    tasks = tasks_by_cell(self)
-                if self._fence_cell(cell, tasks):
-                    self.background(self.retire(cell))
-                if cell.actor is not None:
-                    cost += TASK
-            if cost >= SHORT:  # as in `retire_each`
-                yield cost
-                tasks, cost = None, 0
-
-    def fence(self) -> None:
-        """End all activations immediately, because other nodes may already have reactivated them.
-
-        Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages
-        stay on this node until a view names their owner.
-
-        This is one step of the loop, because the gate may open after it. Only `on_stop` hooks are started in slices.
-        """
-        tasks = tasks_by_cell(self)
-        cells = self.cells()
-        for cell in cells:
-            cell.children = None  # local children are fenced too; remote ones see that this node is lost
-        hooks = [cell for cell in cells if self._fence_cell(cell, tasks)]
-        self.ownership.fenced()
-        self.run_in_slices(self._stop_fenced(hooks))
-
-    def _fence_cell(self, cell: Cell, tasks: Container[Cell]) -> bool:
-        """End one activation; return whether it is idle and the caller must still `retire` it to run `on_stop`."""
-        was_going = cell.retiring is not None
-        running = [envelope for envelope, *_ in cell.side_turns]
-        if cell.current is not None:
-            running.append(cell.current)
-        cell.retiring = FENCED
-        for envelope in running:
-            if (sink := envelope[3]) is not None:
-                why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
-                sink.fail(envelope[4], self.lost(cell, envelope, why))
-        cell.cancel_timers()
-        self._remove(cell, FENCED)
-        if cell.spawn_state is not None:
-            self.lifecycle.released(cell, FENCED)
-        if cell.task is not None or cell.side:
-            if not was_going:  # a retiring cell is about to end anyway
-                cell.cancel_turns()
-        elif cell in tasks:
-            self.background(self.retire(cell))
-        elif cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop:
-            return True
-        else:
-            cell.actor = None
-        return False
-
-    def _stop_fenced(self, cells: list[Cell]) -> Job:
-        for cell in consume(cells):
-            self.background(self.retire(cell))
-            yield TASK
 
     async def drain(self, seconds: float) -> None:
         """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""

@@ -131,6 +131,10 @@ class Lifecycle(Protocol):
         """Stop the children of an activation that ends, unless they are kept for its next start."""
         ...
 
+    def abandon_children(self, cell: Cell) -> None:
+        """Forget the children of a fenced activation, without stopping them."""
+        ...
+
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor on this node is the parent of `cell`, and will stop it."""
         ...

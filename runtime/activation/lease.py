@@ -12,7 +12,7 @@ After `patience`, the length of one lease, waiting messages fail with NOT_SENT a
 MAYBE_EXECUTED. New work then fails immediately until the lease returns. Before its first lease a node waits without a
 limit.
 
-Fencing the node discards the waiters; see `Host.fence`.
+Fencing the node discards the waiters; see `fence_activations`.
 
 References:
     The protocol documentation, "Leases".

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from .keyed_queue import Queue
     from .kinds import Kind
 
+Parked = tuple[Envelope, asyncio.Future[None] | None]
+"""A message, and for a tell that waits for room, the future that its sender awaits."""
+
 
 class Granter(Protocol):
     """The link through which credit is returned to a remote sender."""
@@ -47,7 +50,7 @@ class Mailbox:
         self.queue: Queue | None = None
         self.task: asyncio.Task[None] | None = None
         """The task that is draining the mailbox, if any. An `InlineSave` may stand in for it, and has only `cancel`."""
-        self.parked: OrderedDict[object, tuple[Envelope, asyncio.Future[None] | None]] | None = None
+        self.parked: OrderedDict[object, Parked] | None = None
         """The local messages that wait for room, by `key_of`."""
         self.deferred: deque[Granter] | None = None
         self.debts: dict[Granter, int] | None = None
@@ -182,45 +185,45 @@ class Mailbox:
                 granter.grant(self.kind.any_message, self.key, count)
         self.deferred = self.debts = None
 
-    def refuse_rest(self, make: Callable[[Envelope], RingcastError]) -> None:
-        """Fail all waiting messages with the error from `make`. Queued tells become dead letters."""
-        queue, self.queue = self.queue or (), None
-        parked, self.parked = self.parked, None
-        rest = list(queue)
-        if queue:
-            queue.clear()  # a running drain still holds a reference to this deque
-        for envelope in rest:
-            uncharge(envelope)
-            if self.deferred:
-                self.owe(self.deferred.popleft(), self.kind.any_message)
-            self._refuse(envelope, make)
-        for envelope, accepted in parked.values() if parked else ():
-            if accepted is not None and not accepted.done():
-                accepted.set_exception(make(envelope))
-            elif accepted is None:
-                self._refuse(envelope, make)
+    @property
+    def waiting(self) -> int:
+        """The number of messages that are queued or wait for room."""
+        return len(self.queue or ()) + len(self.parked or ())
 
-    def _refuse(self, envelope: Envelope, make: Callable[[Envelope], RingcastError]) -> None:
-        _, _, _, sink, number, *_ = envelope
-        if sink is not None:
-            sink.fail(number, make(envelope))
-        else:
-            self.host.dead_letter(self, envelope, str(make(envelope)))
-
-    def take_rest(self) -> list[Envelope]:
-        """Remove and return the waiting messages for redelivery, and release parked senders."""
-        queue, self.queue = self.queue, None
-        parked, self.parked = self.parked, None
-        rest = list(queue or ())
-        for envelope in rest:
-            uncharge(envelope)
-        for envelope, accepted in parked.values() if parked else ():
+    def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
+        """Fail the waiting messages, or the first `limit`, with `make`'s error. Queued tells become dead letters."""
+        for envelope, accepted in self._take(limit):
             if accepted is not None:
-                if accepted.done():
-                    continue
+                accepted.set_exception(make(envelope))
+            elif (sink := envelope[3]) is not None:
+                sink.fail(envelope[4], make(envelope))
+            else:
+                self.host.dead_letter(self, envelope, str(make(envelope)))
+
+    def take_rest(self, limit: int | None = None) -> list[Envelope]:
+        """Remove and return the waiting messages, or the first `limit`, and release their parked senders."""
+        taken = self._take(limit)
+        for _, accepted in taken:
+            if accepted is not None:
                 accepted.set_result(None)
-            rest.append(envelope)
-        return rest
+        return [envelope for envelope, _ in taken]
+
+    def _take(self, limit: int | None) -> list[Parked]:
+        """Remove waiting messages in order, and return their credit. Tells whose sender has given up are dropped."""
+        queue, parked, taken = self.queue, self.parked, list[Parked]()
+        for _ in range(self.waiting if limit is None else limit):
+            if queue:
+                taken.append((envelope := queue.popleft(), None))
+                uncharge(envelope)
+                if self.deferred:
+                    self.owe(self.deferred.popleft(), self.kind.any_message)
+            elif parked:
+                envelope, accepted = parked.popitem(last=False)[1]
+                if accepted is None or not accepted.done():
+                    taken.append((envelope, accepted))
+        if not (queue or parked):
+            self.queue = self.parked = None
+        return taken
 
 
 def charge(envelope: Envelope) -> None:

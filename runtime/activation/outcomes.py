@@ -54,7 +54,7 @@ def _was_cancelled(cell: Cell, task: asyncio.Task[Any], envelope: Envelope) -> b
         why = "was cancelled because its activation is ending"
     else:
         why = "was cancelled from outside: some code cancelled the reused task of an earlier turn"
-    if (sink := envelope[3]) is not None and cell.retiring != FENCED:  # `Host.fence` has answered already
+    if (sink := envelope[3]) is not None and cell.retiring != FENCED:  # `fence_activations` has answered already
         sink.fail(envelope[4], cell.host.lost(cell, envelope, why))
     if cell.host.runners.is_closed:
         return False

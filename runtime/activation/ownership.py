@@ -201,7 +201,7 @@ class Ownership:
         yield TASK
 
     def fenced(self) -> None:
-        """Release all remaining counts, after `Host.fence` has removed every activation."""
+        """Release all remaining counts, after `fence_activations` has removed every activation."""
         left, self._left = self._left, {}
         for (share, partition), count in left.items():
             share.leave(partition, count)
@@ -252,7 +252,7 @@ class Ownership:
         for cell in self.host.walk():
             if not self._lease_watch.is_lost:
                 break
-            if waiting := len(cell.queue or ()) + len(cell.parked or ()):
+            if waiting := cell.waiting:
                 self._refuse(cell)
             yield CHECK + 2 * UPDATE * waiting
         self._is_refusing = False

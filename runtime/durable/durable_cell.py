@@ -701,15 +701,15 @@ class DurableCell(Cell):
         finally:
             reminders.ended(name)
 
-    def refuse_rest(self, make: Callable[[Envelope], RingcastError]) -> None:
-        """Fail all waiting messages. Reminder ticks are fired again later instead."""
+    def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
+        """Fail waiting messages like `Mailbox.refuse_rest`. Reminder ticks are fired again later instead."""
         self.reminders.postpone(RETRY)
-        super().refuse_rest(make)
+        super().refuse_rest(make, limit)
 
-    def take_rest(self) -> list[Envelope]:
+    def take_rest(self, limit: int | None = None) -> list[Envelope]:
         """Remove and return the waiting messages, except reminder ticks, which the next owner fires."""
         self.reminders.forget_ticks()
-        return super().take_rest()
+        return super().take_rest(limit)
 
     def cancel_timers(self) -> None:
         """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""

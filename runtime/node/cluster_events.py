@@ -14,7 +14,8 @@ from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
 from ...security.audit import audit
 from ...security.channels import WATCHDOG
-from ..flow.slices import TASKS_PER_SLICE, run_to_end
+from ..activation.fencing import fence_activations
+from ..flow.slices import Job, run_slice, run_to_end
 from ..reports.stalls import StallServer
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
@@ -136,17 +137,14 @@ class ClusterEvents:
 
         With many activations this takes several slices. Meanwhile the gate stays shut, and later decisions wait.
         """
-        host = self._parts.host
-        if host.ended is not None or host.count() <= TASKS_PER_SLICE:
-            self._finish_fence(me)
-        else:
+        host, job = self._parts.host, self._fence_parts(me)
+        if host.ended is None and not run_slice(job):
             self._is_fencing = True
-            host.background(self._fence_in_slices(me))
+            host.background(self._finish_fence(job))
 
-    async def _fence_in_slices(self, me: Member) -> None:
+    async def _finish_fence(self, job: Job) -> None:
         try:
-            await run_to_end(self._parts.host.fence_keyed())
-            self._finish_fence(me)
+            await run_to_end(job)
         except Exception as error:  # the gate would stay shut forever
             self._on_failure(error)
         finally:  # also if the node stops: a deferred connection must be closed
@@ -154,13 +152,14 @@ class ClusterEvents:
             while self._deferred and not self._is_fencing:
                 self._deferred.popleft()()
 
-    def _finish_fence(self, me: Member) -> None:
+    def _fence_parts(self, me: Member) -> Job:
         parts = self._parts
+        parts.registry.fenced()  # first, so that it starts no actors meanwhile
+        yield from fence_activations(parts.host)
         if parts.host.ended is not None:
             return
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
         parts.lifecycle.handover.fenced()
-        parts.host.fence()
         parts.lifecycle.watchers.fenced()
         parts.lifecycle.watched.fenced()
         parts.registry.fenced()

@@ -86,6 +86,8 @@ class Leader:
         """The partitions whose rows have all been checked since this member began to lead them."""
         self._serving: set[int] = set()
         """The partitions whose rows have been checked against the current view."""
+        self._intact: set[int] = set()
+        """The partitions that were served in the previous view, if no member has gone since."""
         self._jobs: deque[Steps] = deque()
         self._steps_left = STEPS
         self._claims: dict[RowId, dict[int, str]] = {}
@@ -138,7 +140,7 @@ class Leader:
 
     def install(self, view: View, now: float) -> list[Effect]:
         """Apply a new view. Pending requests get `Moved`, so their callers retry."""
-        old = self.replicas.view
+        old, old_runs, served = self.replicas.view, self._runs, set(self._serving)
         if old is not None and old.lineage != view.lineage:
             effects = self.clear()
         else:
@@ -155,6 +157,7 @@ class Leader:
         elif led != before | self._led:
             self._phases = {row: phase for row, phase in self._phases.items() if partition_of_path(row[1]) in led}
         self._led = led
+        self._intact = led & served if old_runs <= self._runs else set()
         effects += self._apply(replica_effects, now)
         for partition in sorted(queued):
             for ask in queued[partition]:
@@ -201,7 +204,8 @@ class Leader:
         was_led = partition in self._led
         rows, runs, phases = self.replicas.partitions[partition].rows, self._runs, self._phases
         by_depth: dict[int, deque[RowId]] = {}
-        for count, seen in enumerate(_snapshot(rows)):
+        is_at_rest = partition in self._intact and phases.keys().isdisjoint(rows.keys())
+        for count, seen in enumerate(() if is_at_rest else _snapshot(rows)):
             if not was_led or seen.host not in runs or seen.ended or seen.id in phases:
                 by_depth.setdefault(seen.path.count("/"), deque()).append(seen.id)
             if count % SCAN == 0:

@@ -29,7 +29,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import field
-from itertools import islice
 
 from ringcast.values import dataclass
 
@@ -111,12 +110,15 @@ class Replica:
 
     def drop(self, row_id: RowId) -> None:
         """Delete a row."""
-        row = self.rows.pop(row_id)
+        self.unlink(self.rows.pop(row_id))
+
+    def unlink(self, row: Row) -> None:
+        """Take a row that has left `rows` out of the digest and of its parent's children."""
         self.digest ^= row.digest
         parent = row.parent_id
         if parent is not None:
             siblings = self.children[parent]
-            del siblings[row_id]
+            del siblings[row.id]
             if not siblings:
                 del self.children[parent]
 
@@ -139,12 +141,16 @@ class Replicas:
     def __init__(self, node_id: str) -> None:
         """Start with no rows and no view."""
         self._me = node_id
+        self.partitions: dict[int, Replica] = {}
+        self._discarded: list[Replica] = []
+        """Replicas that `flush` empties bit by bit, because freeing many rows takes long."""
         self.clear()
 
     def clear(self) -> None:
         """Drop all state, when this node's incarnation ends or it joins another lineage."""
         self.view: View | None = None
-        self.partitions: dict[int, Replica] = {}
+        self._discarded += self.partitions.values()
+        self.partitions = {}
         self._ring: Ring | None = None
         self._holders: dict[int, tuple[str, ...]] = {}
         self._others: tuple[str, ...] = ()
@@ -156,8 +162,6 @@ class Replicas:
         self._unsent: dict[str, deque[RowId]] = {}
         self._arriving: dict[str, tuple[int, Replica]] = {}
         """By sender: the sequence number of `Rows` that arrive in parts, and the rows so far."""
-        self._discarded: list[Replica] = []
-        """Replicas that `flush` empties bit by bit, because freeing many rows takes long."""
         self._forgotten: dict[str, list[tuple[RowId, Version]]] = {}
         self._seq = 0
         self._last_seq: dict[str, int] = {}
@@ -491,18 +495,19 @@ class Replicas:
         return bool(self._discarded) or any(self._unsent.values())
 
     def _free_some(self) -> None:
-        replica = self._discarded[-1]
-        for row_id in list(islice(reversed(replica.rows), BATCH)):
-            replica.drop(row_id)
-        if not replica.rows:
-            self._discarded.pop()
+        for _ in range(BATCH):
+            replica = self._discarded[-1]
+            if not replica.rows:
+                self._discarded.pop()
+                return
+            replica.unlink(replica.rows.popitem()[1])
 
     def flush(self) -> list[ReplicaEffect]:
         """Return the messages for the deletions since the last flush, and one batch of writes for each member."""
-        if self.view is None:
-            return []
         if self._discarded:
             self._free_some()
+        if self.view is None:
+            return []
         number = self.view.number
         effects: list[ReplicaEffect] = []
         for node in self._others:

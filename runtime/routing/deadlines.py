@@ -128,7 +128,7 @@ class Deadlines:
         if slow or late_remote:
             self._on_slow_calls(slow, late_remote, now)
         if self._tellers:
-            self._sweep_tellers(now)
+            yield from self._sweep_tellers(now)
         yield from self._expire_all(late)
 
     def _continue(self, expiring: Job) -> None:
@@ -147,11 +147,17 @@ class Deadlines:
                 yield 2 * UPDATE
             yield CHECK
 
-    def _sweep_tellers(self, now: float) -> None:
+    def _sweep_tellers(self, now: float) -> Job:
         new: set[Route] = set()
-        for accepted, (deadline, limit, route, message) in self._tellers.items():
+        tellers = list(self._tellers)
+        yield len(tellers) // COPIES_PER_UNIT
+        for accepted in tellers:
+            yield 1
+            if accepted.done() or accepted not in self._tellers:
+                continue
+            deadline, limit, route, message = self._tellers[accepted]
             left = deadline - now
-            if accepted.done() or left > (1.0 - EARLY) * limit:
+            if left > (1.0 - EARLY) * limit:
                 continue
             if route.link is not None and route.link.is_up:
                 if route.tell_load is None:
@@ -162,10 +168,13 @@ class Deadlines:
             if left <= 0:
                 accepted.set_exception(error := not_taken(route, message, self._node_id))
                 route.kind.count_error(error)
-        if new:
-            for accepted, (_, _, route, _) in self._tellers.items():
-                if route in new and route.tell_load is not None and not accepted.done():
+                yield 2 * UPDATE
+        for accepted in tellers if new else ():  # later tells are counted when they are admitted
+            if not accepted.done() and accepted in self._tellers:
+                route = self._tellers[accepted][2]
+                if route in new and route.tell_load is not None:
                     route.tell_load.count_teller(accepted)
+            yield 1
 
     def _is_slow(self, call: Call, now: float) -> bool:
         """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""

@@ -119,7 +119,7 @@ class SimulatedNode(Node):
         self.process = process
         super().__init__(**options)
         host, machine, run = self._host, process.machine.name, process.run
-        started, removed = host.started, host._remove
+        started, removed = host.started, host.remove
 
         def on_started(cell: Cell) -> None:
             for observer in sim.observers:
@@ -140,7 +140,7 @@ class SimulatedNode(Node):
 
         self._cluster_events._install = on_view  # type: ignore[method-assign]
         host.started = on_started  # type: ignore[method-assign]
-        host._remove = on_removed  # type: ignore[method-assign]
+        host.remove = on_removed  # type: ignore[method-assign]
 
     def unregister(self) -> None:
         """Remove the node from global state that outlives the simulation, because its process has ended."""

@@ -36,7 +36,7 @@ import random
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import Any
 
 from ...actors.supervision import PERMANENT, TEMPORARY, OneForAll, Restart, RestForOne, Strategy
@@ -429,6 +429,18 @@ class Children:
         self._starts.clear()
         self._awaited = None
         return self._advance()
+
+    def abandon(self) -> Iterator[object]:
+        """Forget all children, so that no event has an effect any more. Each step of the result frees one record."""
+        plans, tables = (self._starts, self._stops), (self._children, self.by_name)
+        self._starts, self._stops, self._run, self._children, self.by_name, self._deferred = [], [], [], {}, {}, {}
+        self._stopping = self._awaited = None
+        self._is_closing = self._is_closed = True
+        self._is_listening = False
+        return chain(
+            (plan.pop() for plan in plans for _ in range(len(plan))),
+            (table.popitem() for table in tables for _ in range(len(table))),
+        )
 
     def reopen(self) -> None:
         """Reset the restart history for a new activation, with the children that `close` has kept."""

@@ -100,6 +100,12 @@ class Lifecycle:
         """Stop the children of an activation that ends, unless they are kept for its next start."""
         await self.supervisors.close(cell, reason)
 
+    def abandon_children(self, cell: Cell) -> None:
+        """Forget the children of a fenced activation. Local ones are fenced too; others see that this node is lost."""
+        if (children := children_of(cell)) is not None:
+            cell.children = None
+            self.supervisors.abandon(cell, children)
+
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor on this node is the parent of `cell`, and will stop it."""
         return self.supervisors.stops_with_its_parent(cell)

@@ -572,6 +572,8 @@ class Spawner:
             )
         cell = self._host.make_cell(kind, key)
         cell.spawn_state = spawn_state
+        if self._host.spawned_while_fencing is not None:
+            self._host.spawned_while_fencing.append(cell)
         if spawn_state.parent is None:
             self._lifecycle.supervisors.root.add(cell.me, spawn_state.restart)
         if spawn_state.is_down:

@@ -29,7 +29,7 @@ from ringcast.errors import CallError
 from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_path
 from ...actors.supervision import Restart, Strategy
 from ...actors.supervisor import Supervisor
-from ..activation.ownership import RESTARTABLE_REASONS
+from ..activation.ownership import FENCED, RESTARTABLE_REASONS
 from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, run_to_end
 from ..registry.messages import reads_batches
 from ..registry.replicas import BATCH
@@ -39,6 +39,7 @@ from .directives import Closed, Directive, End, Escalate, Ready, Resume, Start, 
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
+    from ...discovery.member import Identity
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.kinds import Kind
@@ -85,6 +86,8 @@ class SupervisorSide:
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
         self._child_side = ChildSide(host, system, lifecycle, patience)
+        self._runs: set[Identity] = set()
+        """The members of the last view."""
         self._ups: dict[ActorRef, list[Cell]] = {}
         """The children that have just come up, by their supervisor on another node."""
         system.verbs["report"] = self._on_report
@@ -188,6 +191,8 @@ class SupervisorSide:
         spawn_state = require_spawn_state(cell)
 
         def is_obsolete() -> bool:  # a newer state has superseded this report
+            if cell.retiring == FENCED and spawn_state.outlives_its_node:
+                return True
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
         known = await self._request(parent, "report", cell.me, event, reason, is_obsolete=is_obsolete)
@@ -319,8 +324,9 @@ class SupervisorSide:
                     if parent.spawn_state is not None and parent.kind.supervises:
                         self.started(parent)
                 case Closed():
-                    if children in self._closing:  # absent if the node is stopping and `close` was cancelled
-                        self._closing[children][0].set_result(None)
+                    closing = self._closing.get(children)  # absent if the node is stopping and `close` was cancelled
+                    if closing is not None and not closing[0].done():
+                        closing[0].set_result(None)
 
     def _start(self, parent: Cell | None, children: Children, child: ActorRef, start: Start) -> None:
         cause = cast("ActorRef | None", start.cause)
@@ -501,6 +507,17 @@ class SupervisorSide:
         if not is_kept:
             parent.children = None
 
+    def abandon(self, parent: Cell, children: Children) -> None:
+        """Give no more orders to the children of a fenced actor, and free their records in slices."""
+
+        def forget() -> Job:
+            for _ in steps:
+                yield CHECK
+            self.execute(parent, children, [Closed()])
+
+        steps = children.abandon()
+        self._host.run_in_slices(forget())
+
     async def restore_children(self, kind: Kind, key: Any, rows: Iterable[Row]) -> Children:
         """Return the children of a supervisor that restarts here after its node left or was lost."""
         kinds, here = self._host.kinds, self._host.node_id
@@ -535,12 +552,13 @@ class SupervisorSide:
 
     def view_changed(self) -> None:
         """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        self._host.run_in_slices(self._review())
+        before, self._runs = self._runs, {member.identity for member in self._host.kinds.members.values()}
+        self._host.run_in_slices(self._review(has_lost_members=not before <= self._runs))
 
-    def _review(self) -> Job:
+    def _review(self, *, has_lost_members: bool) -> Job:
         locations = self._registry.locations
         for cell in self._host.walk():
-            children = cell.children
+            children = cell.children if has_lost_members else None
             for ref in cast("Iterable[ActorRef]", children or ()):
                 name, key = ref._type_name, ref._key
                 # A lost child's ref may still name a member. So the ref counts only if nothing else is known.

@@ -44,8 +44,16 @@ class Guest(Actor):
     async def block(self, gate: str) -> None:
         await gates.passing(gate)
 
+    async def invite(self, count: int) -> None:
+        for number in range(count):
+            await self.context.spawn(props(Guest), str(number))
+
     async def on_stop(self, reason: str) -> None:
         gates.seen.append(f"stopped: {reason}")
+
+
+class Landlord(Guest):
+    pass
 
 
 def fence(node: Node) -> None:
@@ -154,3 +162,22 @@ async def test_many_actors_are_fenced_in_slices_behind_a_shut_gate(place: Place)
     await eventually(lambda: gates.seen == ["stopped: lost"] * many)
     owner._membership.reshare()
     assert await meanwhile == 1
+
+
+async def test_a_tree_is_fenced_in_slices_from_its_top(here: Place) -> None:
+    node, many = here.node, 100
+    await node.ref(Guest, 0).note("the children's class is walked first")
+    await (await node.spawn(props(Landlord))).invite(many)
+    old = node._host.cells()
+    gates.seen.clear()
+    fence(node)
+    assert not next(cell for cell in old if cell.kind.actor.cls is Landlord).is_registered
+    await node.spawn(props(Guest), on=Local())
+    counts = set[int]()
+    while node._cluster_events._is_fencing:
+        counts.add(node._host.count())
+        await asyncio.sleep(0)
+    assert len(counts) > 3
+    assert node._host.count() == 0, "also the actor that was spawned during the fence has ended"
+    await eventually(lambda: gates.seen == ["stopped: lost"] * len(old))
+    assert node.stats()["restarts"] == node.stats()["register_rows"] == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import sys
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -51,7 +52,8 @@ async def end_an_actor(node: Node) -> object:
     return asyncio.get_running_loop().get_task_factory()
 
 
-async def test_a_loop_with_few_tasks_is_not_indexed(here: Place) -> None:
+async def test_a_loop_with_few_tasks_is_not_indexed(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handler_tasks, "REGISTRY_MAX", sys.maxsize)  # earlier tests may have left task objects
     assert not isinstance(await end_an_actor(here.node), TaskIndex)
     own = asyncio.sleep(0)
     assert asyncio.create_task(own).get_coro() is own
@@ -106,3 +108,14 @@ async def test_the_applications_factory_is_used_and_restored(here: Place, crowd:
     await here.node.stop(ref)
     assert all(task in made and task.cancelled() for task in (unrecorded, recorded))
     await eventually(lambda: loop.get_task_factory() is factory)
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="asyncio lists only unfinished tasks")
+async def test_finished_tasks_are_not_scanned_for_each_ending_actor(here: Place) -> None:
+    ref = here.node.ref(Starter, "a")
+    own = await started(ref)
+    finished = [asyncio.create_task(asyncio.sleep(0)) for _ in range(2 * handler_tasks.REGISTRY_MAX)]
+    await asyncio.wait(finished)
+    await here.node.stop(ref)
+    assert own.cancelled()
+    assert isinstance(asyncio.get_running_loop().get_task_factory(), TaskIndex)

@@ -9,8 +9,9 @@ from collections import Counter
 
 import pytest
 
-from ringcast import Actor, CallError, Node, Seeds, handler, submit, using
+from ringcast import Actor, ActorStopped, CallError, MailboxFull, Node, Seeds, handler, props, submit, tell, using
 from ringcast.runtime.activation import queue_search
+from ringcast.runtime.activation.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
 from ringcast.runtime.activation.keyed_queue import KeyedQueue
 from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
@@ -37,6 +38,20 @@ class Item(Actor):
 class Polite(Item):
     async def on_stop(self, reason: str) -> None:
         gates.seen.append(self.context.key)
+
+
+class Narrow(Item, mailbox=50):
+    pass
+
+
+async def steps_of(calls: list[asyncio.Task[None]]) -> int:
+    """Wait for the calls, and return the number of loop iterations in which some of them ended."""
+    counts = set[int]()
+    await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+    while len(calls) not in counts:
+        counts.add(sum(call.done() for call in calls))
+        await asyncio.sleep(0)
+    return len(counts)
 
 
 def hold_jobs(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[Job]:
@@ -89,7 +104,7 @@ async def test_a_fence_during_a_recount_releases_each_count_once(here: Place, mo
         monkeypatch.undo()
         while max(share.running) == 1:
             assert any(next(job, 0) for job in jobs)
-        one._host.fence()
+        await run_to_end(fence_activations(one._host))
         for job in jobs:
             await run_to_end(job)
         await eventually(lambda: len(gates.seen) == MANY)
@@ -179,3 +194,47 @@ async def test_a_long_mailbox_keeps_its_order_after_cancellation(place: Place, m
     await asyncio.gather(blocked, *calls[::2], last)
     assert gates.seen == list(range(0, 41, 2))
     await eventually(lambda: cell.queue is None)
+
+
+async def test_the_calls_of_a_stopped_actor_fail_a_few_at_a_time(here: Place) -> None:
+    ref = await here.node.spawn(props(Narrow))
+    blocked = submit(ref.block)
+    await gates.entered("gate")
+    calls = [submit(ref.note, number) for number in range(MANY)]
+    stopping = asyncio.create_task(here.node.stop(ref))
+    await eventually(lambda: here.node._host.cells()[0].is_going)
+    gates.let_go("gate")
+    assert await steps_of(calls) > 3
+    assert {type(call.exception()) for call in calls} == {ActorStopped}
+    await asyncio.gather(blocked, stopping)
+
+
+@pytest.mark.parametrize("moves", [True, False])
+async def test_a_long_mailbox_reaches_the_next_activation_in_order(here: Place, moves: bool) -> None:
+    one = here.node
+    async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
+        await one.wait_for_members(2, 20)
+        refs = [one.ref(Narrow, key) for key in range(50)]
+        ref, *_ = [ref for ref in refs if (await one.locate(ref)).id == one.id]
+        blocked = submit(ref.block)
+        await gates.entered("gate")
+        calls = [submit(ref.note, number) for number in range(MANY)]
+        ending = asyncio.create_task(one.leave() if moves else one.stop(ref))
+        await eventually(lambda: one._host.cells()[0].is_going)
+        gates.let_go("gate")
+        await asyncio.gather(blocked, ending, *calls)
+        assert gates.seen == list(range(MANY))
+        assert two._host.count() == moves
+
+
+async def test_tells_that_expire_together_fail_a_few_at_a_time(here: Place) -> None:
+    ref = here.node.ref(Narrow, 0)
+    blocked = submit(ref.block)
+    await gates.entered("gate")
+    for number in range(50):
+        await tell(ref.note, number)
+    tells = [asyncio.create_task(tell(using(ref, timeout=0.01).note, 0)) for _ in range(3 * MANY)]
+    assert await steps_of(tells) > 3
+    assert {type(told.exception()) for told in tells} == {MailboxFull}
+    gates.let_go("gate")
+    await blocked

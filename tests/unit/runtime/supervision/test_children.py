@@ -417,3 +417,12 @@ def test_a_supervisor_that_goes_before_it_has_declared_stops_what_it_has_found()
     assert one.halted("b") == [Closed()], "a is down already"
     one.reopen()
     assert one.declare(ABC[:2], 2.0) == [Start("a", 0.0, None, 0)]
+
+
+def test_abandoned_children_get_no_more_orders() -> None:
+    one = family(OneForAll(backoff=PLAIN), "a", "b", "c")
+    assert one.failed("a", 1.0) == [Stop("c", False)]
+    steps = one.abandon()
+    assert one.halted("c") == one.failed("b", 2.0) == one.resume() == []
+    assert len(one) == 0
+    assert len(list(steps)) >= 3

@@ -1,0 +1,81 @@
+"""Ends all activations of a node that was declared lost, because other nodes may already have reactivated them.
+
+Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages stay on
+this node until a view names their owner.
+
+The work runs in slices, during which the lease gate stays shut. A keyed actor that is called meanwhile gets a cell that
+cannot start, so it belongs to the node's next incarnation and needs no fencing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from typing import TYPE_CHECKING
+
+from ...actors.actor import Actor
+from ..flow.slices import SHORT, TASK, UPDATE, Job
+from .handler_tasks import tasks_by_cell
+from .ownership import FENCED
+
+if TYPE_CHECKING:
+    from .cell import Cell
+    from .host import Host
+
+
+def fence_activations(host: Host) -> Job:
+    """End a host's activations, and release their partitions. The gate must stay shut until the job has finished."""
+    late = host.spawned_while_fencing = list["Cell"]()
+    tasks: Container[Cell] | None = None
+    cost = 0
+    for found in host.walk():
+        for cell in _parents_first(found):
+            if tasks is None:
+                tasks = tasks_by_cell(host)
+            cost += _fence(cell, tasks)
+        if cost >= SHORT:  # costs are yielded together, because `tasks` is stale after a yield
+            yield cost
+            tasks, cost = None, 0
+    host.spawned_while_fencing = None
+    for cell in late:
+        if cell.is_registered:
+            _fence(cell, ())
+    host.ownership.fenced()
+
+
+def _parents_first(cell: Cell) -> Iterator[Cell]:
+    """Yield a cell after its local supervisors, so that none of them reacts to its end. Skip removed cells."""
+    parent = None if cell.spawn_state is None else cell.spawn_state.parent
+    above = None if parent is None else cell.host.kinds.named(parent._type_name).cells.get(parent._key)
+    if above is not None and above.children is not None:
+        yield from _parents_first(above)
+    if cell.is_registered:
+        yield cell
+
+
+def _fence(cell: Cell, tasks: Container[Cell]) -> int:
+    """End one activation, and return the cost. `tasks` holds the cells whose handlers have started tasks."""
+    host, was_going = cell.host, cell.retiring is not None
+    running = [envelope for envelope, *_ in cell.side_turns]
+    if cell.current is not None:
+        running.append(cell.current)
+    cost = UPDATE * (1 + len(running) + cell.waiting)
+    cell.retiring = FENCED
+    for envelope in running:
+        if (sink := envelope[3]) is not None:
+            why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
+            sink.fail(envelope[4], host.lost(cell, envelope, why))
+    host.lifecycle.abandon_children(cell)
+    cell.cancel_timers()
+    host.remove(cell, FENCED)
+    if cell.spawn_state is not None:
+        host.lifecycle.released(cell, FENCED)
+        cost += 2 * UPDATE
+    if cell.task is not None or cell.side:
+        if not was_going:  # a retiring cell is about to end anyway
+            cell.cancel_turns()
+    elif cell in tasks or (cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop):
+        host.background(host.retire(cell))
+    else:
+        cell.actor = None
+        return cost
+    return cost + TASK
