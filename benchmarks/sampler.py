@@ -11,6 +11,7 @@ import random
 import signal
 import time
 from collections import Counter
+from collections.abc import Callable
 from types import FrameType
 from typing import Self
 
@@ -41,7 +42,7 @@ class Sampler:
         self._arm()
         return self
 
-    def stop(self) -> dict[str, float]:
+    def stop(self, step_of: Callable[[tuple[Place, ...]], str] = step_of) -> dict[str, float]:
         """Stop sampling, and return each step's share of the time."""
         signal.signal(signal.SIGALRM, signal.SIG_IGN)  # first, because a pending signal would set the timer again
         signal.setitimer(signal.ITIMER_REAL, 0)

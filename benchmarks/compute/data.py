@@ -9,6 +9,7 @@ import asyncio
 import importlib
 import importlib.util
 import os
+import random
 import statistics
 import sys
 import tempfile
@@ -38,6 +39,10 @@ class Note:
 class Notebook(DurableActor[Note], name="bench.Notebook"):
     async def write(self, text: str) -> None:
         self.state = Note(self.state.number + 1, text)
+
+
+class Leaflet(Notebook, name="bench.Leaflet"):
+    """One of many. Their rows do not share pages with those of the few notebooks."""
 
 
 def _timed(count: int, at_once: int, call: Callable[[int], Awaitable[object]]) -> Measurement:
@@ -93,8 +98,29 @@ async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> lis
         Comparison(f"{kind}: put with {backlog:,} waiting", "µs", put_full, "empty queue", put, at_most=1.2),
         Comparison(f"{kind}: put, one at a time", "µs", put_one, "a save", save_one),
         Comparison(f"{kind}: dict set, 64 at a time", "µs", set_, "a save", save, at_most=1.2),
-        Comparison(f"{kind}: dict set of new keys, 64 at a time", "µs", set_new, "a save", save, at_most=1.2),
+        Comparison(f"{kind}: dict set of new keys, 64 at a time", "µs", set_new, "a save of 64 busy actors", save),
         Comparison(f"{kind}: dict set, one at a time", "µs", set_one, "a save", save_one, at_most=1.2),
+    ]
+
+
+async def _over_many_keys(kind: str, store: str, rounds: int, scale: float) -> list[Comparison]:
+    """Compare sets with saves of as many actors as there are keys. Writes that share no page cost a store more."""
+    count, pick = max(int(2500 * scale), 64), random.Random(1).randrange
+    async with Node(discovery=[], hosts=[__name__], store=store) as node:
+        notes, growing = node.dict("many", Note), node.dict("more", Note)
+        leaflets = [node.ref(Leaflet, number) for number in range(count)]
+        await asyncio.gather(*(leaflet.write(TEXT) for leaflet in leaflets))
+        await notes.set_many(dict.fromkeys(range(count), Note()))
+        save, set_, save_new, set_new = await _medians(
+            rounds,
+            _timed(count, 64, lambda _: leaflets[pick(count)].write(TEXT)),
+            _timed(count, 64, lambda _: notes.set(pick(count), Note(time.monotonic_ns()))),
+            _timed(count, 64, lambda _: node.ref(Leaflet, time.monotonic_ns()).write(TEXT)),
+            _timed(count, 64, lambda _: growing.set(time.monotonic_ns(), Note())),
+        )
+    return [
+        Comparison(f"{kind}: dict set among {count:,} keys", "µs", set_, "a save among as many", save, at_most=1.2),
+        Comparison(f"{kind}: dict set of new keys", "µs", set_new, "a save of new actors", save_new, at_most=1.2),
     ]
 
 
@@ -152,9 +178,11 @@ def measure(rounds: int, scale: float) -> Iterator[Comparison]:
     os.environ.setdefault("RINGCAST_LOG", "error")
     with tempfile.TemporaryDirectory() as folder:
         yield from ringcast.run(_beside_saves("SQLite", f"sqlite:///{folder}/one.db", rounds, scale))
+        yield from ringcast.run(_over_many_keys("SQLite", f"sqlite:///{folder}/one.db", rounds, scale))
         yield from ringcast.run(_across_processes(f"sqlite:///{folder}/many.db", rounds, scale))
     with postgresql_server() as server:
         yield from ringcast.run(_beside_saves("PostgreSQL", server.address, rounds, scale))
+        yield from ringcast.run(_over_many_keys("PostgreSQL", server.address, rounds, scale))
     if importlib.util.find_spec("arq") is None:
         print("arq is not measured: pip install --no-deps arq", file=sys.stderr)
         return

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib
+import itertools
 import os
 import sqlite3
 import statistics
@@ -21,6 +22,7 @@ from benchmarks.chaos.saves import Coins
 from benchmarks.comparison import Comparison
 from benchmarks.servers import postgresql_server
 from ringcast import DurableActor, Node
+from ringcast.runtime.stores import Claim, Outcome, Write
 
 msgpack: Any = importlib.import_module("msgpack")
 
@@ -81,8 +83,19 @@ async def _compare(kind: str, store: str, serial: Work, bulk: Bulk, rounds: int,
             for _ in range(SERIAL):
                 await wallets[0].add(1)
 
+        async def write() -> None:
+            for _ in range(SERIAL):
+                written = await rows.write(Write("alone", next(versions), os.urandom(16), 1, PAYLOAD, None))
+                assert written.outcome is Outcome.COMMITTED
+
+        await ask()  # opens the store
+        rows = node._parts.store.item_store()
+        claimed = await rows.claim(Claim("alone", "speed", 1, node.id))
+        assert claimed is not None
+        versions = itertools.count(claimed.ver)
         turns = max(int(12 * scale), 1)  # the warm-up lets both logs reach their full size
-        one, statement = (each / SERIAL * 1e6 for each in await _seconds(turns, turns * rounds, ask, serial))
+        timed = await _seconds(turns, turns * rounds, ask, serial, write)
+        one, statement, written = (each / SERIAL * 1e6 for each in timed)
         taken = await _seconds(
             1,
             2 * rounds,
@@ -93,6 +106,7 @@ async def _compare(kind: str, store: str, serial: Work, bulk: Bulk, rounds: int,
     ours, bare, floor = (count / seconds for seconds in taken)
     return [
         Comparison(f"{kind}: durable ask", "µs", one, "the bare statement", statement, at_most=1.15),
+        Comparison(f"{kind}: of that, the store's fenced write", "µs", written, "the bare statement", statement),
         Comparison(f"{kind}: {count:,} actors save at once", "/s", ours, "one transaction", bare, at_least=0.8),
         Comparison(f"{kind}: floor, {count:,} bare tasks", "/s", floor, "one transaction", bare),
     ]

@@ -35,7 +35,7 @@ SCAN_MAX = 100
 """The number of tasks on a loop above which they are indexed."""
 REGISTRY_MAX = 5000
 """The same limit for all task objects of the process. A scan also passes finished tasks and those of other loops."""
-SPARSE_BYTES = 256 << 10
+SPARSE_BYTES = 16 << 10
 """The size of asyncio's set of tasks above which its empty slots slow a scan down."""
 INDEX_AT = 1000
 """The number of tasks of turns at which the index starts although no activation ends, so that its start is short."""
@@ -52,20 +52,29 @@ def tasks_by_cell(host: Host) -> Mapping[Cell, Collection[Task]]:
     if index is not None:
         index.audit_later()
         return index.by_cell
-    unfinished = _unfinished(loop)
-    is_crowded = len(_registry() or ()) > REGISTRY_MAX
-    tasks = set(islice(unfinished, 0 if is_crowded else SCAN_MAX + 1))
-    if are_many := is_crowded or len(tasks) > SCAN_MAX:
-        turn_tasks: TurnTasks | None = getattr(loop.get_task_factory(), "turn_tasks", None)
-        tasks.update(unfinished if turn_tasks is None else turn_tasks.unfinished())
+    tasks, are_many = _candidates(host)
     found: dict[Cell, list[Task]] = {}
-    for task in tasks.difference(host.runners.tasks):
+    for task in tasks:
         if (turn := _started_by(task)) is not None:
             found.setdefault(turn[0], []).append(task)
     if are_many:
         with contextlib.suppress(NotImplementedError):  # simulated loops have no task factories
             TaskIndex(loop).install(found)
     return found
+
+
+def _candidates(host: Host) -> tuple[Iterable[Task], bool]:
+    """Return the unfinished tasks that turns may have started, and whether the loop has too many tasks to scan."""
+    loop, registry = host.loop, _registry()
+    if registry is not None and len(registry) <= SCAN_MAX:  # most are the node's own, which set operations remove
+        return _unfinished(loop, host.not_owned({ref() for ref in list(registry)})), False
+    unfinished = _unfinished(loop, _all_tasks(loop))
+    is_crowded = len(registry or ()) > REGISTRY_MAX
+    tasks = set(islice(unfinished, 0 if is_crowded else SCAN_MAX + 1))
+    if are_many := is_crowded or len(tasks) > SCAN_MAX:
+        turn_tasks: TurnTasks | None = getattr(loop.get_task_factory(), "turn_tasks", None)
+        tasks.update(unfinished if turn_tasks is None else turn_tasks.unfinished())
+    return host.not_owned(tasks), are_many
 
 
 def tasks_to_end(cell: Cell) -> list[Task]:
@@ -198,7 +207,12 @@ def _registry() -> set[weakref.ref[Task]] | None:
     """Return asyncio's private set of all tasks, or None if it has none that is complete."""
     names = vars(asyncio.tasks)
     tasks = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
-    return None if tasks is None or names.get("_eager_tasks") else tasks.data
+    if tasks is None or names.get("_eager_tasks"):
+        return None
+    registry: set[weakref.ref[Task]] = tasks.data
+    if len(registry) <= REGISTRY_MAX and registry.__sizeof__() > SPARSE_BYTES:
+        registry.difference_update(())  # shrinks the set's table, which keeps the size of the largest burst of tasks
+    return registry
 
 
 def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
@@ -209,8 +223,6 @@ def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
     if (registry := _registry()) is None:
         yield from asyncio.all_tasks(loop)
         return
-    if len(registry) <= REGISTRY_MAX and sys.getsizeof(registry) > SPARSE_BYTES:
-        registry.difference_update(())  # shrinks the set's table, which keeps the size of the largest burst of tasks
     # A few mostly tell whether there are many. `chain` starts iterating inside `set`, so no other thread runs between.
     first: set[weakref.ref[Task]] = set(islice(chain(registry), 2 * SCAN_MAX))
     yield from (ref() for ref in first)
@@ -218,8 +230,8 @@ def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
         yield from (ref() for ref in consume(list(registry)) if ref not in first)
 
 
-def _unfinished(loop: asyncio.AbstractEventLoop) -> Iterator[Task]:
-    return (task for task in _all_tasks(loop) if task is not None and not task.done() and task.get_loop() is loop)
+def _unfinished(loop: asyncio.AbstractEventLoop, tasks: Iterable[Task | None]) -> Iterator[Task]:
+    return (task for task in tasks if task is not None and not task.done() and task.get_loop() is loop)
 
 
 def _index_of(loop: asyncio.AbstractEventLoop) -> TaskIndex | None:

@@ -18,7 +18,7 @@ import zlib
 from collections.abc import Callable, Container, Coroutine, Iterable, Iterator
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, NodeStopped, RingcastError, StoreError, Unreachable
@@ -50,6 +50,8 @@ from .streams import Outflow
 
 if TYPE_CHECKING:
     from .interfaces import Lifecycle, Router, Shared
+
+T = TypeVar("T")
 
 DRAIN_POLL_INTERVAL = 0.02
 """Seconds between checks on actors that must empty their mailboxes before the node leaves."""
@@ -312,6 +314,10 @@ class Host:
     def owns(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task is one of this node's runners or background tasks."""
         return task in self.runners.tasks or task in self._background
+
+    def not_owned(self, tasks: set[T]) -> set[T]:
+        """Return the tasks for which `owns` is false."""
+        return tasks.difference(self.runners.tasks).difference(self._background)
 
     def _background_over(self, task: asyncio.Task[None]) -> None:
         self._background.pop(task, None)
