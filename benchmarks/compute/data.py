@@ -111,10 +111,13 @@ async def _over_many_keys(kind: str, store: str, rounds: int, scale: float) -> l
         leaflets = [node.ref(Leaflet, number) for number in range(count)]
         await asyncio.gather(*(leaflet.write(TEXT) for leaflet in leaflets))
         await notes.set_many(dict.fromkeys(range(count), Note()))
-        save, set_, save_new, set_new = await _medians(
-            rounds,
+        save, set_ = await _medians(
+            5 * rounds,
             _timed(count, 64, lambda _: leaflets[pick(count)].write(TEXT)),
             _timed(count, 64, lambda _: notes.set(pick(count), Note(time.monotonic_ns()))),
+        )
+        save_new, set_new = await _medians(
+            rounds,
             _timed(count, 64, lambda _: node.ref(Leaflet, time.monotonic_ns()).write(TEXT)),
             _timed(count, 64, lambda _: growing.set(time.monotonic_ns(), Note())),
         )
@@ -161,9 +164,9 @@ async def _across_processes(store: str, rounds: int, scale: float) -> list[Compa
         key = await members.owned_by(other, lambda key: texts._locate(key)[0])
         echo = node.ref(Echo, await members.owned_by(other, lambda key: node.ref(Echo, key)))
         await texts.set(key, TEXT)
-        count = int(2000 * scale)
+        count = int(200 * scale)  # many short turns, because the time of a round trip drifts
         get, ask = await _medians(
-            rounds, _timed(count, 1, lambda _: texts.get(key)), _timed(count, 1, lambda _: echo.echo(TEXT))
+            20 * rounds, _timed(count, 1, lambda _: texts.get(key)), _timed(count, 1, lambda _: echo.echo(TEXT))
         )
         outcomes = await members.survive_kills(int(10_000 * scale), int(100_000 * scale))
     return [

@@ -74,7 +74,8 @@ _CHANGE_ITEMS = """,
         FROM written JOIN unnest(${}::bytea[], ${}::text[], ${}::bytea[]) AS one (op_id, key, value) USING (op_id)),
     kept AS (
         INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed WHERE value IS NOT NULL
-        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value),
+        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
+_DELETE_ITEMS = """,
     deleted AS (
         DELETE FROM ringcast_item WHERE ctid = ANY (ARRAY(
             SELECT (SELECT i.ctid FROM ringcast_item AS i WHERE i.id = changed.id AND i.key = changed.key)
@@ -114,4 +115,5 @@ def _item_steps(writes: list[Write], parts: list[Any]) -> str:
     if not items:
         return ""
     parts += zip(*items, strict=True)
-    return _CHANGE_ITEMS.format(len(parts) - 2, len(parts) - 1, len(parts))
+    steps = _CHANGE_ITEMS.format(len(parts) - 2, len(parts) - 1, len(parts))
+    return steps + _DELETE_ITEMS if None in parts[-1] else steps

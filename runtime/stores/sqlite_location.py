@@ -57,7 +57,7 @@ class FileGuard:
         """Check the file, and every `CHECK_INTERVAL` seconds its WAL.
 
         Raises:
-            Astray: If a write would be lost because either was deleted or the file was replaced.
+            FileChanged: If a write would be lost because either was deleted or the file was replaced.
         """
         try:
             there = os.stat(self._where)
