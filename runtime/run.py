@@ -21,11 +21,7 @@ def run(main: Any) -> Any:
     """
     gc.freeze()
     with paced_collections():
-        return _run_loop(main)
-
-
-def _run_loop(main: Any) -> Any:
-    return run_on_new_loop(main)
+        return run_on_new_loop(main)
 
 
 def run_on_new_loop(main: Any) -> Any:

@@ -26,6 +26,8 @@ from ..servers import postgresql_server, redis_server
 from ._consumers import AT_ONCE, Echo, consumers
 
 TEXT = "x" * 200
+TURNS = 5
+"""Measurements per round. One takes a tenth of a second, and differs from the next by tens of percent."""
 
 Measurement = Callable[[], Awaitable[float]]
 
@@ -80,7 +82,7 @@ async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> lis
         books = [node.ref(Notebook, number) for number in range(64)]
         await _timed(backlog, 500, lambda _: full.put(Note()))()
         save, put, take, put_full, set_, set_new, save_one, put_one, _, set_one = await _medians(
-            rounds,
+            TURNS * rounds,
             _timed(count, 64, lambda caller: books[caller].write(TEXT)),
             _timed(count, 64, lambda _: empty.put(Note())),
             _timed(count, 64, lambda _: _take(empty)),
@@ -112,7 +114,7 @@ async def _over_many_keys(kind: str, store: str, rounds: int, scale: float) -> l
         await asyncio.gather(*(leaflet.write(TEXT) for leaflet in leaflets))
         await notes.set_many(dict.fromkeys(range(count), Note()))
         save, set_ = await _medians(
-            5 * rounds,
+            TURNS * rounds,
             _timed(count, 64, lambda _: leaflets[pick(count)].write(TEXT)),
             _timed(count, 64, lambda _: notes.set(pick(count), Note(time.monotonic_ns()))),
         )

@@ -260,6 +260,9 @@ class DurableCell(Cell):
             or now >= host.gate.until_monotonic
         ):
             return NOT_NOW
+        message = envelope[0]
+        if not message.is_transaction:  # a built-in actor's lookup
+            return super().run_now(envelope, now)
         runner = runners.parked.pop()
         self.task = runner.task
         self.number = self.turn = number = self.number + 1
@@ -267,7 +270,6 @@ class DurableCell(Cell):
         self.since = self.last_used = now
         turn = self, number, envelope
         self.transaction = transaction = Transaction(turn)
-        message = envelope[0]
         begun: Awaitable[Any]
         try:
             yielded = runners.begin(runner, turn, message.function(actor, *envelope[1]))  # type: ignore[misc]
@@ -398,7 +400,9 @@ class DurableCell(Cell):
     async def _resumed(self, begun: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
         """Await the rest of the open transaction's handler, then save or roll back."""
         transaction = self.transaction
-        assert transaction is not None, "a turn that has begun is a transaction"
+        if transaction is None:
+            assert not envelope[0].is_transaction, "a turn that may write has opened its transaction"
+            return await begun
         try:
             value = await begun
             if self.cancelling == self.turn:

@@ -38,7 +38,12 @@ class Items(ABC):
         """Change an item with the next commit. None deletes it."""
         self.changes[key] = value
         if value is not None and len(value) > PAGE_BYTES // PAGE:
-            self.head["largest"] = max(self.head.get("largest", 0), len(value))
+            self.note_size(len(value))
+
+    def note_size(self, size: int) -> None:
+        """Make `page_size` allow for a value of this many bytes."""
+        if size > self.head.get("largest", PAGE_BYTES // PAGE):
+            self.head["largest"] = size
 
     async def find(self, keys: Sequence[str]) -> dict[str, bytes]:
         """Return the items that have one of these keys."""
@@ -95,6 +100,10 @@ class StoredItems(Items):
     def head(self) -> dict[str, Any]:
         """See `Items`."""
         return self._actor.state
+
+    def stage(self, changes: tuple[tuple[str, bytes | None], ...]) -> None:
+        """Write changes with the running turn's own save. Unlike after `set`, reads see them only afterwards."""
+        self._cell.stage_items(changes)
 
     async def _find(self, keys: Sequence[str]) -> dict[str, bytes]:
         return await self._store.find_items(self._row, keys)

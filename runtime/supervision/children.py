@@ -433,7 +433,8 @@ class Children:
     def abandon(self) -> Iterator[object]:
         """Forget all children, so that no event has an effect any more. Each step of the result frees one record."""
         plans, tables = (self._starts, self._stops), (self._children, self.by_name)
-        self._starts, self._stops, self._run, self._children, self.by_name, self._deferred = [], [], [], {}, {}, {}
+        self._starts, self._stops, self._run, self._children, self.by_name = [], [], [], {}, {}
+        self._deferred.clear()
         self._stopping = self._awaited = None
         self._is_closing = self._is_closed = True
         self._is_listening = False

@@ -7,22 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
-from ....actors.actor import Actor
+from ....actors.actor import Actor, actor_type
 from ....actors.durable import DurableActor
 from ....actors.messages import handler
 from ....actors.verbs import using
 from ...tasks.api import Tasks
 from ..items import PAGE, StoredItems
-from ..shared import cell_of, shared_of
+from ..shared import shared_of
 from .functions import load_functions, reduced, updated
 from .lru import Lru
-
-if TYPE_CHECKING:
-    from ...durable.durable_cell import DurableCell
 
 PARTS = 64
 """The parts of a dict. Stored data depends on it."""
@@ -163,25 +161,32 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
 
     async def set(self, *keys_and_values: Any) -> None:
         """Store small values, each after its key. Unlike a dict, such arguments need no copy in a local call."""
-        _ = self._items  # a store without items fails the first set, not a later one
+        items = self._items  # a store without items fails the first set, not a later one
         buffer, size, parts = self.state["buffer"], 0, iter(keys_and_values)
         for key in parts:
             buffer[key] = next(parts).decode("latin-1")
         for key, text in buffer.items():
             size += len(key) + len(text)
         if size > BUFFER_BYTES:
-            await self._write({}, None)
+            self._stage(items, self._buffered())
 
     async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
-        items = self._items
-        for key, value in (self._buffered() | changes).items():
+        self._items.note_size(max((len(value) for value in changes.values() if value), default=0))
+        self._stage(self._items, self._buffered() | changes)
+
+    def _stage(self, items: StoredItems, changes: Mapping[str, bytes | None]) -> None:
+        """Write changes, which include the whole buffer, with this turn's save."""
+        for key in changes if self._recent.size else ():
             self._recent.discard(key)
-            items.set(key, value)
         self.state["buffer"].clear()
-        changed, items.changes = items.changes, {}
-        cast("DurableCell", cell_of(self)).stage_items(tuple(changed.items()))
+        items.stage(tuple(changes.items()))
 
     async def _values(self) -> list[bytes]:
         buffer = self._buffered()
         stored = [value async for page in self._items.pages("") for key, value in page if key not in buffer]
         return [*stored, *buffer.values()]
+
+
+# `get` changes nothing, so its turns need not encode the state to find that out.
+_messages = actor_type(DictPart).messages
+_messages["get"] = replace(_messages["get"], is_transaction=False)
