@@ -60,7 +60,7 @@ DRAIN_FEW = 50
 DRAIN_CHECKS_PER_SECOND = 100_000
 """Maximum cells checked per second while the node waits for them to end."""
 FEW_WAITING = 100
-"""The most messages of an ended activation that are forwarded or failed in one loop iteration."""
+"""The most messages of an ended activation that fail in one loop iteration."""
 STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
@@ -449,7 +449,6 @@ class Host:
             and not cell.side
             and cell.spawn_state is None
             and not cell.children
-            and cell.waiting <= FEW_WAITING
             and (cell.actor is None or type(cell.actor).on_stop is Actor.on_stop)
             and cell not in tasks
         ):
@@ -492,9 +491,9 @@ class Host:
 
     async def _release(self, cell: Cell, reason: str) -> None:
         await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # children kept for a restart
-        if cell.waiting > FEW_WAITING:
-            with contextlib.suppress(asyncio.CancelledError):  # the time to move is over: `remove` does the rest
-                await run_to_end(self._shorten_mailbox(cell, reason))
+        if cell.waiting > FEW_WAITING and _is_final(cell, reason):
+            with contextlib.suppress(asyncio.CancelledError):  # the node must stop: `remove` does the rest
+                await run_to_end(_refuse_in_slices(cell))
         cell.task = None
         if cell.retiring == FENCED:
             return  # fencing has already removed the cell
@@ -515,25 +514,15 @@ class Host:
         self.ownership.leave(cell)
         self.note_retired(cell)
 
-    def _shorten_mailbox(self, cell: Cell, reason: str) -> Job:
-        """Pass on the messages of an ended activation. The cell stays, so that later messages queue behind them."""
-        for _ in range(cell.waiting // TASKS_PER_SLICE):
-            is_owned = cell.spawn_state is None and self.kinds.owner_or_none(cell.kind, cell.key) == self.node_id
-            if is_owned or not cell.is_registered:
-                return  # the messages go to the next activation here, which needs this cell's place
-            self._pass_on(cell, reason, TASKS_PER_SLICE)
-            yield BUDGET
-
-    def _pass_on(self, cell: Cell, reason: str, limit: int | None = None) -> None:
-        """Redeliver or fail the waiting messages of an ended activation, or the first `limit` of them."""
-        spawn_state = cell.spawn_state
-        if spawn_state is not None and not (reason in ("leaving", FENCED) and spawn_state.outlives_its_node):
-            cell.refuse_rest(partial(stopped, cell), limit)
+    def _pass_on(self, cell: Cell, reason: str) -> None:
+        """Fail or redeliver the messages of a removed cell. Redelivery takes one step, or later ones would overtake."""
+        if _is_final(cell, reason):
+            cell.refuse_rest(partial(stopped, cell))
             return
-        for envelope in cell.take_rest(limit):
+        for envelope in cell.take_rest():
             if self.lifecycle.is_notice(envelope):
                 continue
-            if spawn_state is None:
+            if cell.spawn_state is None:
                 self.redeliver(cell.kind, cell.key, envelope)
             else:
                 self.lifecycle.seek(cell, envelope)
@@ -703,3 +692,14 @@ class Host:
         turn = current_turn.get()
         trace = None if turn is None else self.router.trace_of(turn).partition(" ")[0]  # without the baggage
         return self.log.bind(actor=cell.name, trace=trace)
+
+
+def _is_final(cell: Cell, reason: str) -> bool:
+    """Return whether an activation that ends for this reason has no successor on any node."""
+    return cell.spawn_state is not None and not (reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node)
+
+
+def _refuse_in_slices(cell: Cell) -> Job:
+    for _ in range(cell.waiting // TASKS_PER_SLICE):
+        cell.refuse_rest(partial(stopped, cell), TASKS_PER_SLICE)
+        yield BUDGET

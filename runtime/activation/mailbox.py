@@ -200,9 +200,9 @@ class Mailbox:
             else:
                 self.host.dead_letter(self, envelope, str(make(envelope)))
 
-    def take_rest(self, limit: int | None = None) -> list[Envelope]:
-        """Remove and return the waiting messages, or the first `limit`, and release their parked senders."""
-        taken = self._take(limit)
+    def take_rest(self) -> list[Envelope]:
+        """Remove and return the waiting messages for redelivery, and release parked senders."""
+        taken = self._take(None)
         for _, accepted in taken:
             if accepted is not None:
                 accepted.set_result(None)

@@ -710,10 +710,10 @@ class DurableCell(Cell):
         self.reminders.postpone(RETRY)
         super().refuse_rest(make, limit)
 
-    def take_rest(self, limit: int | None = None) -> list[Envelope]:
+    def take_rest(self) -> list[Envelope]:
         """Remove and return the waiting messages, except reminder ticks, which the next owner fires."""
         self.reminders.forget_ticks()
-        return super().take_rest(limit)
+        return super().take_rest()
 
     def cancel_timers(self) -> None:
         """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""

@@ -40,6 +40,10 @@ class Polite(Item):
         gates.seen.append(self.context.key)
 
 
+class Wide(Item, mailbox=10_000):
+    pass
+
+
 class Narrow(Item, mailbox=50):
     pass
 
@@ -209,22 +213,26 @@ async def test_the_calls_of_a_stopped_actor_fail_a_few_at_a_time(here: Place) ->
     await asyncio.gather(blocked, stopping)
 
 
-@pytest.mark.parametrize("moves", [True, False])
-async def test_a_long_mailbox_reaches_the_next_activation_in_order(here: Place, moves: bool) -> None:
-    one = here.node
+@pytest.mark.parametrize("is_spawned", [False, True], ids=["keyed", "spawned"])
+async def test_a_long_mailbox_moves_in_order(here: Place, is_spawned: bool) -> None:
+    one, count = here.node, 5000
+    refs = [await one.spawn(props(Wide))] if is_spawned else [one.ref(Wide, key) for key in range(50)]
     async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
         await one.wait_for_members(2, 20)
-        refs = [one.ref(Narrow, key) for key in range(50)]
         ref, *_ = [ref for ref in refs if (await one.locate(ref)).id == one.id]
         blocked = submit(ref.block)
         await gates.entered("gate")
-        calls = [submit(ref.note, number) for number in range(MANY)]
-        ending = asyncio.create_task(one.leave() if moves else one.stop(ref))
-        await eventually(lambda: one._host.cells()[0].is_going)
+        for number in range(count):
+            await tell(ref.note, number)
+        (cell,), leaving = one._host.cells(), asyncio.create_task(one.leave())
+        await eventually(lambda: cell.is_going)
         gates.let_go("gate")
-        await asyncio.gather(blocked, ending, *calls)
-        assert gates.seen == list(range(MANY))
-        assert two._host.count() == moves
+        await blocked
+        assert cell.waiting in (0, count), "later messages would overtake a mailbox that has moved in part"
+        await leaving
+        await eventually(lambda: len(gates.seen) == count)
+        assert gates.seen == list(range(count))
+        assert two._host.count() == 1
 
 
 async def test_tells_that_expire_together_fail_a_few_at_a_time(here: Place) -> None:
