@@ -119,7 +119,8 @@ async def leave(scale: float) -> None:
     count = int(10_000 * scale)  # saving more takes minutes
     async with node() as (system, address), contextlib.AsyncExitStack() as other:
         await other.enter_async_context(driver.server(address))
-        await add_to_all(system, count)
+        for first in range(0, count, 100):  # casty answers `Unavailable` to thousands of remote calls at once
+            await asyncio.gather(*(system.ref(wallet, str(key)).ask(Add()) for key in range(first, first + 100)))
         began = time.perf_counter()
         wait = await longest(lambda: system.ref(wallet, str(random.randrange(count))).ask(Add()), other.aclose())
         report(f"a node with about {count // 2:,} durable actors leaves", "s", time.perf_counter() - began)
