@@ -326,6 +326,8 @@ class SQLiteStore:
 
     def _carry_out(self, group: list[Job]) -> None:
         answers = self._file.run(group)
+        if len(group) == 1 and min(group[0].pages, self._file.pages) >= CHECKPOINT:
+            self._file.checkpoint()  # a bulk job waits for the checkpoint that it causes, so its next step does not
         if self._file.pages < CHECKPOINT:
             self._call_on_loop(self._done, answers, self._file.last, len(group))
             return

@@ -524,3 +524,16 @@ async def test_checkpoints_follow_the_real_size_of_the_log(tmp_path: Path) -> No
         await store.due(0.0, None, 1)  # runs after any checkpoint
         assert (store._file.pages == 0) == is_checkpointed
     await store.close()
+
+
+async def test_a_bulk_write_returns_after_its_own_checkpoint(tmp_path: Path) -> None:
+    store, payload = SQLiteStore(tmp_path / "state.db"), bytes(4 << 20)
+    await store.open()
+    try:
+        claimed = await store.claim(Claim("row", "lineage", 1, "node"))
+        assert claimed is not None
+        await store.write(Write("row", claimed.ver, bytes(16), 1, payload))
+        assert store._in_flight == 0
+        assert store._file.path.stat().st_size > len(payload)
+    finally:
+        await store.close()
