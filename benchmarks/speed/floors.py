@@ -1,6 +1,6 @@
 """Bare programs with ringcast's calling convention and almost none of its work, beside the baselines of `calls`.
 
-They route nothing and have no mailbox, deadline or flow control. A pure-Python runtime cannot be faster than they are.
+They route nothing and have no mailbox, deadline or flow control. They show what the convention alone costs.
 The floors of saves and of an idle node are in `saves` and `idle`.
 """
 
