@@ -100,7 +100,7 @@ async def _beside_saves(kind: str, store: str, rounds: int, scale: float) -> lis
         Comparison(f"{kind}: put with {backlog:,} waiting", "µs", put_full, "empty queue", put, at_most=1.2),
         Comparison(f"{kind}: put, one at a time", "µs", put_one, "a save", save_one),
         Comparison(f"{kind}: dict set, 64 at a time", "µs", set_, "a save", save, at_most=1.2),
-        Comparison(f"{kind}: dict set of new keys, 64 at a time", "µs", set_new, "a save of 64 busy actors", save),
+        Comparison(f"{kind}: dict set of new keys, 64 at a time", "µs", set_new, "64 busy actors", save, at_most=1.2),
         Comparison(f"{kind}: dict set, one at a time", "µs", set_one, "a save", save_one, at_most=1.2),
     ]
 
