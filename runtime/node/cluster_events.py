@@ -131,6 +131,7 @@ class ClusterEvents:
         lifecycle.handover.view_changed(view)
         parts.tasks.view_changed(view)
         parts.shared.view_changed(view)
+        parts.incoming.early.view_changed()
 
     def _fence(self, me: Member) -> None:
         """End this run of the node: its activations stop, and their pending effects are dropped.

@@ -62,26 +62,34 @@ class Locator:
         if waiting is not None:
             waiting.append((link, envelope, hops, once))
             return
-        self._held[kind.name, key] = [(link, envelope, hops, once)]
-        self._host.background(self._seek(kind, key))
+        held = self._held[kind.name, key] = [(link, envelope, hops, once)]
+        self._host.background(self._seek(kind, key, held))
 
-    async def _seek(self, kind: Kind, key: Any) -> None:
+    async def _seek(self, kind: Kind, key: Any, held: list[HeldMessage]) -> None:
         host, me = None, self._host.node_id
         with contextlib.suppress(CallError):  # a failed lookup is treated as if the actor had ended
             host, _ = await self._registry.find(kind.name, key)
             while host is not None and host[0] == me and key not in kind.cells:
                 await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has left
                 host, _ = await self._registry.find(kind.name, key)
-        for link, envelope, hops, once in self._held.pop((kind.name, key)):
+        if self._held.get((kind.name, key)) is held:
+            self._release(kind, key, None if host is None else host[0])
+
+    def started_here(self, kind: Kind, key: Any) -> None:
+        """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
+        if self._held:
+            self._release(kind, key, self._host.node_id)
+
+    def _release(self, kind: Kind, key: Any, to: str | None) -> None:
+        for link, envelope, hops, once in self._held.pop((kind.name, key), ()):
             uncharge(envelope)
-            self._send_on(link, kind, key, envelope, hops, once, None if host is None else host[0])
+            self._send_on(link, kind, key, envelope, hops, once, to)
 
     def _send_on(
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None, to: str | None
     ) -> None:
-        incoming, number = self._routes.incoming, envelope[4]
-        if link is not None and number and link.cancelled and incoming.was_cancelled(link, number):
-            link.grant(envelope[0], key, 1)
+        incoming = self._routes.incoming
+        if incoming.drop_if_cancelled(link, key, envelope):
             return
         is_here = key in kind.cells
         if is_here or to is None or to == self._host.node_id:

@@ -2,12 +2,11 @@
 
 A request for an actor that has no cell here activates the actor if this node owns it. Otherwise the request is
 forwarded to the owner and the sender is notified. If the sender has a newer view than this node, the request first
-waits up to `HOLD` seconds for that view.
+waits for that view; see `early_messages`.
 """
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import math
 from collections.abc import Awaitable, Callable
@@ -20,11 +19,12 @@ from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
-from ..activation.mailbox import charge, uncharge
+from ..activation.mailbox import charge
 from ..activation.streams import StreamDeadline
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
+from .early_messages import EarlyMessage, EarlyMessages
 from .forwarding import ForwardedParcel
 
 if TYPE_CHECKING:
@@ -37,11 +37,8 @@ if TYPE_CHECKING:
     from ..links.peers import Peers
     from .router import Router
 
-HOLD = 0.25
-"""Seconds a message waits for the newer view that its sender has."""
-
-HOLD_FIRST = 2.0
-"""Seconds a message waits on a node that has no view yet."""
+HAS_WAITED = -1
+"""Replaces the view number of a message that must not wait for a view again."""
 
 STRANGERS_MAX = 256
 """Maximum links to non-members that forwarded requests may create for their replies."""
@@ -68,6 +65,7 @@ class Incoming:
         self.verbs: dict[str, Verb] = {}
         self.seals: Seals
         self.guard: Guard
+        self.early = EarlyMessages(host, self._place_early)
         self.forwarded = 0
 
     # ---- requests and tells ------------------------------------------------------------------------
@@ -108,10 +106,8 @@ class Incoming:
         if link is not None:
             chain = link.weigh(chain)
         envelope: Envelope = (message, args, kwargs or None, sink, number, deadline, chain, trace)
-        if link is not None and number and link.cancelled and self.was_cancelled(link, number):
-            link.grant(message, key, 1)
-            return
-        self._place(link, kind, key, envelope, version, hops, once)
+        if not self.drop_if_cancelled(link, key, envelope):
+            self._place(link, kind, key, envelope, version, hops, once)
 
     def _check(self, number: Any, ttl: Any, trace: Any, origin: Any, hops: Any, once: Any) -> None:
         """Validate a message's header fields now, so that they cannot cause failures later.
@@ -168,11 +164,10 @@ class Incoming:
         deadline = math.inf if ttl is None else monotonic() + ttl * 0.001
         if message.streams and ttl is not None:
             deadline = StreamDeadline(ttl * 0.001)
-        if link is not None and link.cancelled and self.was_cancelled(link, number):
-            link.grant(message, key, 1)
-            return
         chain = () if link is None else link.weigh(())
-        self._place(link, kind, key, (message, sealed, None, sink, number, deadline, chain, trace), version, hops, once)
+        envelope: Envelope = (message, sealed, None, sink, number, deadline, chain, trace)
+        if not self.drop_if_cancelled(link, key, envelope):
+            self._place(link, kind, key, envelope, version, hops, once)
 
     def _unseal(self, envelope: Envelope, key: Any) -> Envelope:
         """Check a client's call, and return it with its arguments decoded.
@@ -201,6 +196,11 @@ class Incoming:
             return
         self.place(link, kind, key, envelope, hops, once, version)
 
+    def _place_early(self, early: EarlyMessage) -> None:
+        link, kind, key, envelope, hops, once, _ = early
+        if not self.drop_if_cancelled(link, key, envelope):
+            self.place(link, kind, key, envelope, hops, once, HAS_WAITED)
+
     def place(
         self,
         link: Link | None,
@@ -217,19 +217,8 @@ class Incoming:
         try:
             kinds = self._kinds
             if cell is None and not is_spawned(key) and kinds.owner_or_none(kind, key) != self.node_id:
-                is_early = version > self._routes.view_number or (version >= 0 and kinds.is_coming(kind))
-                if is_early and hops < wire.MAX_HOPS:
-                    charge(envelope)
-
-                    def again(waited: asyncio.Task[None]) -> None:
-                        if not waited.cancelled():
-                            waited.exception()  # the node has stopped; `_place` reports that
-                        uncharge(envelope)
-                        self._place(link, kind, key, envelope, -1, hops, once)  # -1: do not wait again
-
-                    # Other members may learn of a joining node before it has its first view.
-                    seconds = HOLD if kinds.view is not None else HOLD_FIRST
-                    self.host.background(self.host.wait_for_view(seconds)).add_done_callback(again)
+                if version != HAS_WAITED and hops < wire.MAX_HOPS and self.early.is_early(kind, key, version):
+                    self.early.hold(EarlyMessage(link, kind, key, envelope, hops, once, version))
                     return
                 kinds.owner(kind, key, None)  # raises if the actor has no owner
                 if link is not None:
@@ -342,7 +331,18 @@ class Incoming:
         if len(link.cancelled) > CANCELLED_MAX:
             del link.cancelled[next(iter(link.cancelled))]
 
-    def was_cancelled(self, link: Link, number: int) -> bool:
+    def drop_if_cancelled(self, link: Link | None, key: Any, envelope: Envelope) -> bool:
+        """Drop a call that the peer cancelled before its delivery; return whether it did."""
+        if link is None or not link.cancelled:
+            return False
+        message, _, _, sink, number, *_ = envelope
+        # A forwarded call carries the number that its origin gave it, which may equal one of the peer's own.
+        if sink is None or sink.peer != link.peer or not self._was_cancelled(link, number):
+            return False
+        link.grant(message, key, 1)
+        return True
+
+    def _was_cancelled(self, link: Link, number: int) -> bool:
         """Return whether the peer cancelled a call before its delivery, and forget that cancel."""
         now = monotonic()
         until = link.cancelled.pop(number, 0.0)

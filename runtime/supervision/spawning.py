@@ -580,6 +580,7 @@ class Spawner:
             cell.not_before = math.inf
         else:
             cell.revive_at(monotonic())
+        self._lifecycle.locator.started_here(kind, key)
         return cell
 
     async def _on_has(self, name: str, key: Any) -> bool | None:

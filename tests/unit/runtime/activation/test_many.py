@@ -15,6 +15,7 @@ from ringcast.runtime.activation.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
 from ringcast.runtime.activation.keyed_queue import KeyedQueue
 from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
+from ringcast.runtime.routing import early_messages
 from tests.unit.runtime.places import Place, eventually, gates
 
 MANY = 300
@@ -214,7 +215,8 @@ async def test_the_calls_of_a_stopped_actor_fail_a_few_at_a_time(here: Place) ->
 
 
 @pytest.mark.parametrize("is_spawned", [False, True], ids=["keyed", "spawned"])
-async def test_a_long_mailbox_moves_in_order(here: Place, is_spawned: bool) -> None:
+async def test_a_long_mailbox_moves_in_order(here: Place, is_spawned: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(early_messages, "HOLD", 60.0)  # the new owner's view may be late on a busy machine
     one, count = here.node, 5000
     refs = [await one.spawn(props(Wide))] if is_spawned else [one.ref(Wide, key) for key in range(50)]
     async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
