@@ -9,11 +9,11 @@ References:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Generic, TypeVar
 
 from .interfaces import Told, settle
@@ -50,7 +50,9 @@ class Batcher(Generic[A, R]):
         self._most = most
         self._size = size
         self._most_bytes = most_bytes
-        self._waiting: deque[tuple[A, Told[R]]] = deque()
+        self._waiting: OrderedDict[int, tuple[A, Told[R]]] = OrderedDict()
+        """The queued requests by ticket, so that a cancelled one is removed without a search."""
+        self._ticket = 0
         self._running = 0
         """Number of tasks still draining the queue. `_tasks` keeps a finished task for one more tick."""
         self._is_expected = False
@@ -60,18 +62,18 @@ class Batcher(Generic[A, R]):
     async def ask(self, request: A) -> R:
         """Queue a request and return its result. The request may still run if the caller is cancelled."""
         answer: asyncio.Future[R] = asyncio.get_running_loop().create_future()
-        callback: Told[R] = partial(settle, answer)
-        self.begin(request, callback)
+        ticket = self._ticket
+        self.begin(request, partial(settle, answer))
         try:
             return await answer
         except asyncio.CancelledError:
-            with contextlib.suppress(ValueError):
-                self._waiting.remove((request, callback))
+            self._waiting.pop(ticket, None)
             raise
 
     def begin(self, request: A, callback: Told[R]) -> None:
         """Queue a request. The task that executes its group calls the callback."""
-        self._waiting.append((request, callback))
+        self._waiting[self._ticket] = request, callback
+        self._ticket += 1
         if not self._is_expected:
             self._add_task()
 
@@ -121,9 +123,11 @@ class Batcher(Generic[A, R]):
     def _next(self) -> list[tuple[A, Told[R]]]:
         group: list[tuple[A, Told[R]]] = []
         length, self._is_expected = 0, False
-        while self._waiting and len(group) < self._most:
-            length += self._size(self._waiting[0][0])
+        for waiting in islice(self._waiting.values(), self._most):
+            length += self._size(waiting[0])
             if group and length > self._most_bytes:
                 break
-            group.append(self._waiting.popleft())
+            group.append(waiting)
+        for _ in group:
+            self._waiting.popitem(last=False)
         return group
