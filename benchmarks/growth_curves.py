@@ -90,6 +90,11 @@ class Plain(Actor):
         pass
 
 
+class Relay(Plain):
+    async def ask(self, other: Plain) -> None:
+        await other.ping()
+
+
 class Polite(Plain):
     async def on_stop(self, reason: str) -> None:
         events.tick()
@@ -162,9 +167,19 @@ def a_node(**options: Any) -> Node:
     return Node(config=NodeConfig(ask_timeout=LIMIT, drain_timeout=LIMIT), **defaults | options)
 
 
+def a_caller(node: Node) -> Node:
+    return a_node(cluster=node.cluster, discovery=[Seeds([node.address])], hosts=[], store=None)
+
+
 async def activate(node: Node, cls: type[Plain], keys: range) -> None:
     for key in keys:
         await node.ref(cls, key).ping()
+
+
+async def owned_by(owner: Node, caller: Node) -> Relay:
+    refs = [caller.ref(Relay, key) for key in range(SAMPLES)]
+    found, *_ = [ref for ref in refs if (await caller.locate(ref)).id == owner.id]
+    return found
 
 
 async def a_tree(node: Node, cls: type[House], size: int) -> House:
@@ -423,10 +438,7 @@ async def expire(size: int, measure: Measure) -> None:
 
 async def close_link(size: int, measure: Measure) -> None:
     """Fail the calls that are pending on a connection when it closes."""
-    async with (
-        a_node() as node,
-        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], hosts=[], store=None) as caller,
-    ):
+    async with a_node() as node, a_caller(node) as caller:
         desks = range(size // SAMPLES)
         await activate(caller, Desk, desks)
         work = [submit(node.ref(Desk, key).work) for key in desks]
@@ -442,6 +454,39 @@ async def close_link(size: int, measure: Measure) -> None:
             await events.wait()
         for call in work:
             call.cancel()
+
+
+async def hold_link(size: int, measure: Measure) -> None:
+    """Hold back and release a link, as a full send buffer does, while it has routes to many idle actors."""
+    async with a_node() as node, a_caller(node) as caller:
+        await activate(caller, Plain, range(size))
+        link = caller._parts.peers.links[node.id]
+        link.hold_back("benchmark", True)  # the first hold visits every route that was used before it
+        async with measure(SAMPLES):
+            for _ in range(SAMPLES):
+                link.hold_back("benchmark", False)
+                await caller.ref(Plain, 0).ping()
+                link.hold_back("benchmark", True)
+        link.hold_back("benchmark", False)
+
+
+async def pass_held(size: int, measure: Measure) -> None:
+    """Send the asks of turns past the application's calls that wait on a link that is held back."""
+    store = MemoryStore()
+    async with (
+        a_node(store=store) as node,
+        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], store=store) as caller,
+    ):
+        relay, remote = await owned_by(caller, caller), await owned_by(node, caller)
+        await relay.ask(remote)
+        link = caller._parts.peers.links[node.id]
+        link.hold_back("benchmark", True)
+        waiting = [submit(remote.ping) for _ in range(size)]
+        async with measure(SAMPLES):
+            for _ in range(SAMPLES):
+                await relay.ask(remote)
+        link.hold_back("benchmark", False)
+        await asyncio.gather(*waiting)
 
 
 async def bare_gather(size: int, measure: Measure) -> None:
@@ -525,10 +570,7 @@ async def classes(size: int, measure: Measure) -> None:
     """Use each of many actor classes for the first time."""
     names = [f"Table{number}" for number in range(size - 20)]  # a node hosts at most 10,000, with those above
     globals().update({name: type(name, (Plain,), {"__module__": __name__}) for name in names})
-    async with (
-        a_node() as node,
-        a_node(cluster=node.cluster, discovery=[Seeds([node.address])], hosts=[], store=None) as caller,
-    ):
+    async with a_node() as node, a_caller(node) as caller:
         await caller.ref(Plain, 0).ping()
         async with measure(SAMPLES):
             for name in names[-SAMPLES:]:
@@ -560,6 +602,8 @@ CURVES = {
     "cancel-queued": Curve(cancel_queued),
     "expire": Curve(expire, is_sliced=True, is_quick=False),
     "close-link": Curve(close_link, largest=10_000, is_quick=False),
+    "hold-link": Curve(hold_link, is_sliced=True),
+    "pass-held": Curve(pass_held, is_sliced=True),
     "bare-gather": Curve(bare_gather, is_quick=False),
     "bare-wake": Curve(bare_wake, is_quick=False),
     "bare-cancel": Curve(bare_cancel, is_quick=False),

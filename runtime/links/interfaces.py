@@ -24,10 +24,6 @@ if TYPE_CHECKING:
 class Routes(Protocol):
     """The routes of a node, which hold outgoing messages until their link can take them."""
 
-    def link_up(self, link: Link) -> None:
-        """Send the messages that were queued for a newly connected peer."""
-        ...
-
     def link_down(self, link: Link, why: str) -> None:
         """Resend or fail the calls that were pending on a closed connection."""
         ...
@@ -41,7 +37,7 @@ class Routes(Protocol):
         ...
 
     def release(self, link: Link) -> None:
-        """Resume sending to a peer after backpressure ends."""
+        """Send the messages that were queued for a peer until it was connected, or until backpressure ended."""
         ...
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:

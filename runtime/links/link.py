@@ -71,6 +71,8 @@ class Link(Outbound):
         self.frame_filter: FrameFilter | None = None
         """Authorizes the peer's frames, or None if all are allowed. See `Guard`."""
         self.routes: dict[Route, None] = {}
+        self.open_routes: dict[Route, None] = {}
+        """The routes that may have credit on the fast path, which backpressure must take away."""
         self.backlog: list[Parcel] = []
         self.messages: dict[int, tuple[Kind, Message]] = {}
         self.cancelled: dict[int, float] = {}
@@ -121,7 +123,7 @@ class Link(Outbound):
                 self.send_bulk(parcel, None)
             else:
                 self.send(parcel.message, parcel.frame)
-        self.router.routes.link_up(self)
+        self.router.routes.release(self)
         self._send_kept()
 
     def set_identity(self, identity: Identity | None) -> None:

@@ -24,6 +24,7 @@ class Route:
     __slots__ = (
         "ask_load",
         "credit",
+        "has_nested",
         "held",
         "kept",
         "key",
@@ -45,11 +46,13 @@ class Route:
         self.link: Link | None = None
         self.credit = 0
         self.kept = 0
-        """Credit hidden from the fast path while the link is held back or the actor is overloaded."""
+        """Credit hidden from the fast path since the link was down or held back, or the actor is overloaded."""
         self.held = 0
         """The number of large messages in transfer. Later messages wait, to preserve order."""
         self.waiting: deque[Parcel] = NOTHING
         """Queued messages. Add to it only with `wait`."""
+        self.has_nested = False
+        """Whether the queue may hold messages of running turns."""
         self.used = 0.0
         self.ask_load: RemoteLoad | None = None
         """The load estimate for asks while the actor is overloaded, otherwise None."""

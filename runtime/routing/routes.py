@@ -16,6 +16,7 @@ import threading
 from collections import deque
 from collections.abc import Collection
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
@@ -77,6 +78,12 @@ def _is_counted(call: Call) -> bool:
     return call.deadline < math.inf and not call.message.options.read_only
 
 
+def _detach(route: Route) -> None:
+    if route.link is not None:
+        route.link.routes.pop(route, None)
+        route.link.open_routes.pop(route, None)
+
+
 class ThreadVersion(threading.local):
     """`Routes.version` as last seen by `Router.aim` on the current thread.
 
@@ -108,7 +115,7 @@ class Routes:
         self._calls = calls
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
         self._queueing: dict[Route, None] = {}
-        """The routes that have queued a message since the last view. No other route has any."""
+        """The routes that may have queued messages. No other route has any."""
         self._spawned: dict[tuple[str, Any], list[Route]] = {}
         self.has_registry = False
         """Whether spawned actors can be looked up. False on a client, whose gateway does the lookup."""
@@ -166,14 +173,13 @@ class Routes:
             link = None if owner == self._node_id else self.peers.link(owner)
         route.used = monotonic()
         if link is not route.link or route.version == 0:
-            if route.link is not None:
-                route.link.routes.pop(route, None)
+            _detach(route)
             route.link = link
-            route.held = 0
+            route.credit = route.kept = route.held = 0
             route.ask_load = route.tell_load = None
             if link is not None:
                 link.routes[route] = None
-                self._credit(route, wire.WINDOW if link.is_up else 0)
+                self._credit(route, wire.WINDOW)
                 if not link.is_up:
                     link.connect_soon()
         route.version = self.version
@@ -226,9 +232,13 @@ class Routes:
         """Invalidate all routes, and immediately resolve those with queued messages."""
         self.invalidate()
         self.view_number = number
-        self._queueing = {route: None for route in self._queueing if route.waiting}
-        for route in list(self._queueing):
+        for route in self._queued():
             self._resolve_or_fail(route)
+
+    def _queued(self, link: Link | None = None) -> list[Route]:
+        """Return the routes that have queued messages: all, or those of one link."""
+        self._queueing = {route: None for route in self._queueing if route.waiting}
+        return [route for route in self._queueing if link is None or route.link is link]
 
     def _resolve_or_fail(self, route: Route) -> None:
         try:
@@ -278,8 +288,7 @@ class Routes:
         name = (route.kind.name, route.key, route.node)
         if self._routes.get(name) is route:
             route.version = -1
-            if route.link is not None:
-                route.link.routes.pop(route, None)
+            _detach(route)
             del self._routes[name]
             if route.node is not None:
                 routes = self._spawned[route.kind.name, route.key]
@@ -318,6 +327,8 @@ class Routes:
         self._flush(route, parcel)
         if route.waiting:
             self._queueing[route] = None
+            if parcel.is_nested and route.waiting[-1] is parcel:
+                route.has_nested = True
 
     def _flush(self, route: Route, latest: Parcel | None = None) -> None:
         """Send a route's queued messages as credit allows, skipping abandoned ones.
@@ -335,11 +346,11 @@ class Routes:
         if route.kept:
             assert link is not None
             if link.is_held:
-                if latest is None or latest.is_nested:  # avoids scanning a long queue for every new message
-                    self._flush_nested(route)
+                self._flush_nested(route, latest)
                 self._lend(route, link)
-            else:  # the actor is overloaded, and the queued messages have passed admission
+            else:  # the link is free again, or the actor is overloaded and the queued messages have passed admission
                 route.credit, route.kept = route.kept, 0
+                link.open_routes[route] = None
                 self._send_waiting(route, link)
                 self._credit(route, route.credit + route.kept)
             return
@@ -372,14 +383,17 @@ class Routes:
             route.credit -= 1
             link.send(parcel.message, parcel.frame)
 
-    def _flush_nested(self, route: Route) -> None:
+    def _flush_nested(self, route: Route, latest: Parcel | None) -> None:
         """Send the queued messages of running turns, which are exempt from link backpressure."""
-        nested = [parcel for parcel in route.waiting if parcel.is_nested]
-        for parcel in nested:
-            if route.kept <= 0 or route.held:
-                return
-            route.waiting.remove(parcel)
-            route.kept -= self._send_one(route, parcel)
+        if latest is not None and latest.is_nested and not route.has_nested and not route.held:
+            route.kept -= self._send_one(route, route.waiting.pop())  # the only one: no search of a long queue
+        while route.has_nested and route.kept > 0 and not route.held:
+            parcel = next(filter(attrgetter("is_nested"), route.waiting), None)
+            if parcel is None:
+                route.has_nested = False
+            else:
+                route.waiting.remove(parcel)
+                route.kept -= self._send_one(route, parcel)
 
     def _lend(self, route: Route, link: Link) -> None:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
@@ -430,29 +444,37 @@ class Routes:
         return 1
 
     def _credit(self, route: Route, credit: int) -> None:
-        """Set a route's credit, hiding it from the fast path under backpressure or overload."""
-        is_hidden = route.ask_load is not None or (route.link is not None and route.link.is_held)
-        route.credit, route.kept = (0, credit) if is_hidden else (credit, 0)
+        """Set a route's credit, hiding it from the fast path under backpressure or overload, or without a connection.
+
+        Hidden credit returns with the route's next message, so that idle routes cost nothing when a link changes.
+        """
+        link = route.link
+        if link is None:
+            return
+        if route.ask_load is not None or link.is_held or not link.is_up:
+            route.credit, route.kept = 0, credit
+        else:
+            route.credit, route.kept = credit, 0
+            link.open_routes[route] = None
 
     def hold(self, link: Link) -> None:
         """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full.
 
         Messages from running turns (see `flow.in_flight`) and a trickle of others (see `flow.trickle`) are still sent.
         """
-        for route in link.routes:
-            self._credit(route, route.credit + route.kept)
+        for route in link.open_routes:
+            route.credit, route.kept = 0, route.credit + route.kept
+        link.open_routes.clear()
 
     def lend(self, link: Link) -> None:
         """Send the trickle that a peer accepts under backpressure, now that the send buffer has space again."""
-        for route in list(link.routes):
+        for route in self._queued(link):
             self._lend(route, link)
 
     def release(self, link: Link) -> None:
-        """Resume sending to a peer after backpressure ends."""
-        for route in list(link.routes):
-            self._credit(route, route.credit + route.kept)
-            if route.waiting:
-                self._flush(route)
+        """Send the messages that were queued for a peer until it was connected, or until backpressure ended."""
+        for route in self._queued(link):
+            self._flush(route)
 
     # ---- overloaded actors ---------------------------------------------------------------------
 
@@ -548,21 +570,14 @@ class Routes:
 
     # ---- connection changes --------------------------------------------------------------------
 
-    def link_up(self, link: Link) -> None:
-        """Send the messages that were queued for a newly connected peer."""
-        for route in list(link.routes):
-            self._credit(route, wire.WINDOW)
-            route.held = 0
-            self._flush(route)
-
     def link_down(self, link: Link, why: str) -> None:
         """Resend or fail the calls that were pending on a closed connection.
 
         Many asks fail in slices. Resends and streams cannot wait: later messages or items would overtake them.
         """
         for route in link.routes:
-            route.credit = route.kept = 0
-            route.held = 0
+            route.credit, route.kept, route.held = 0, wire.WINDOW, 0
+        link.open_routes.clear()
         later: list[Call] = []
         failed = 0
         for call in list(self._calls.values()):
@@ -577,7 +592,7 @@ class Routes:
                 self._lose(call.number, call, link.peer, why)
         if later:
             self.host.run_in_slices(self._lose_each(later, link, why))
-        if any(route.waiting for route in link.routes):
+        if self._queued(link):
             link.connect_soon()
 
     def _lose_each(self, calls: list[Call], link: Link, why: str) -> Job:
