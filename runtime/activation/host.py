@@ -344,6 +344,11 @@ class Host:
         if outflow is not None:
             cancel_call(outflow.cell, sink, number, expired=False)
 
+    def break_stream(self, sink: Sink, number: int) -> None:
+        """Make a stream fail instead of continuing, because one of its items was dropped."""
+        if (outflow := self.outflows.get(sink, {}).get(number)) is not None:
+            outflow.has_gap = True
+
     def close_streams(self, sink: Sink) -> None:
         """End the streams of a reader whose link has ended."""
 

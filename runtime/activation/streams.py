@@ -42,11 +42,13 @@ class StreamDeadline(float):
 class Outflow:
     """The sender's flow control window for one stream."""
 
-    __slots__ = ("_room", "_waiter", "cell")
+    __slots__ = ("_room", "_waiter", "cell", "has_gap")
 
     def __init__(self, cell: Cell) -> None:
         """Start with a full window. `cell` is the streaming activation."""
         self.cell = cell
+        self.has_gap = False
+        """Whether an item was dropped, so that the reader must get an error and no further items."""
         self._room = WINDOW
         self._waiter: asyncio.Future[None] | None = None
 
@@ -91,8 +93,13 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
                     what = f"{cell.name}.{message.name}: the reader took no item for {limit:.1f} s, so it was ended"
                     sink.fail(number, CallTimeout(what, actor=cell.name, method=message.name, certainty=MAYBE_EXECUTED))
                     return
+                if outflow.has_gap:
+                    break
                 sink.item(number, item)
-        sink.end(number)
+        if outflow.has_gap:
+            sink.fail(number, cell.host.lost(cell, envelope, "lost items while its reader's node was not connected"))
+        else:
+            sink.end(number)
     finally:
         if sink in flows:
             flows[sink].pop(number, None)

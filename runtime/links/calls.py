@@ -7,11 +7,12 @@ peer, for example after forwarding. A `Parcel` is a packed message that is queue
 from __future__ import annotations
 
 import asyncio
+import copy
 import weakref
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.errors import EXECUTED, CallError
+from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError
 
 from ...actors.messages import Message
 from ..codec.exceptions import error_from_wire
@@ -99,7 +100,7 @@ class Call(asyncio.Future[Any]):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the message is still queued, so the handler has certainly not run."""
+        """Whether the message is still queued. Unless it is a resend, the handler has not run."""
         return type(self.parcel) is Parcel and not self.parcel.is_sent
 
     @property
@@ -112,9 +113,16 @@ class Call(asyncio.Future[Any]):
         """The future, if any, to resolve when a local mailbox accepts the message."""
         return None
 
+    @property
+    def _is_resent_write(self) -> bool:
+        return isinstance(self.parcel, Parcel) and self.parcel.is_again and not self.message.options.read_only
+
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the caller."""
         if not self.done():
+            if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent_write:
+                error = copy.copy(error)  # other calls may share it
+                error.args, error.certainty = (f"{error.args[0]}; an earlier attempt was sent",), MAYBE_EXECUTED
             self.route.kind.count_error(error)
             self.set_exception(error)
             self.exception()  # avoids "exception was never retrieved" for an abandoned call

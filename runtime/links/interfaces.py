@@ -32,12 +32,12 @@ class Routes(Protocol):
         """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full."""
         ...
 
-    def lend(self, link: Link) -> None:
-        """Send the trickle of messages that is allowed while a peer applies backpressure."""
+    def release(self, link: Link) -> None:
+        """Send what a link now takes of its queued messages: it is connected, or its backpressure has eased."""
         ...
 
-    def release(self, link: Link) -> None:
-        """Send the messages that were queued for a peer until it was connected, or until backpressure ended."""
+    def renew_credit(self, link: Link) -> None:
+        """Give a link's routes whole windows, because it has dropped messages that the peer will never grant."""
         ...
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:

@@ -169,6 +169,11 @@ class Link(Outbound):
         """Whether the transport has paused writing."""
         return self.connection is not None and self.connection.is_paused
 
+    @property
+    def is_congested(self) -> bool:
+        """Whether messages are held back for another reason than the peer's full mailboxes."""
+        return self.is_held and self._holders != {"peer"}
+
     async def drained(self) -> None:
         """Wait until the transport resumes writing."""
         if self.connection is not None:
@@ -201,7 +206,7 @@ class Link(Outbound):
         if held:
             self.router.routes.hold(self)
         elif self.is_held:
-            self.router.routes.lend(self)
+            self.router.routes.release(self)
         else:
             self.trickle.clear()
             self.router.routes.release(self)
@@ -214,6 +219,9 @@ class Link(Outbound):
 
     def _bulk_sent(self, route: Route) -> None:
         self.router.routes.bulk_sent(route, self)
+
+    def _renew_credit(self) -> None:
+        self.router.routes.renew_credit(self)
 
     def _ask_to_hold(self, held: bool) -> None:
         if self.connection is not None:

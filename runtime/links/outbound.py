@@ -138,6 +138,10 @@ class Outbound:
         """Send the messages that were queued behind a large message. Implemented by `Link`."""
         raise AssertionError("implemented by Link")
 
+    def _renew_credit(self) -> None:
+        """Replace the credit of dropped messages. Implemented by `Link`."""
+        raise AssertionError("implemented by Link")
+
     # ---- sending -------------------------------------------------------------------------------
 
     def send(self, message: Message, frame: bytes) -> None:
@@ -262,8 +266,11 @@ class Outbound:
         """Remove the effects of turns from the batch, and report an error for each."""
         out, self._out = self._out, []
         told: set[int] = set()
-        for frame in out:
-            match effect_in(frame):
+        effects = [effect_in(frame) for frame in out]
+        if any(isinstance(effect, Request | Told) for effect in effects):
+            self.loop.call_soon(self._renew_credit)
+        for frame, effect in zip(out, effects, strict=True):
+            match effect:
                 case Answer(number):
                     if number not in told:
                         told.add(number)
@@ -356,6 +363,8 @@ class Outbound:
 
     def dropped(self, effect: Effect) -> None:
         """Report that a turn's large message was dropped before its transfer started."""
+        if not isinstance(effect, Answer):
+            self.loop.call_soon(self._renew_credit)
         match effect:
             case Answer(number):
                 self._behind.pop(number, None)
@@ -421,6 +430,7 @@ class Outbound:
         """Hold the reply to a forwarded call for up to `ANSWERS_KEPT` seconds while connecting to the caller."""
         member = self.incoming.host.kinds.members.get(self.peer)
         if member is None:
+            self.incoming.host.break_stream(self, number)
             return
         if not self._kept:
             self.loop.call_later(ANSWERS_KEPT, self._drop_kept)
@@ -428,17 +438,27 @@ class Outbound:
             self.connect_soon()
         self._kept.append((member.incarnation, number, frame, buffers))
 
-    def _drop_kept(self) -> None:
-        if self._kept:
-            self._kept = []
+    def _take_kept(self) -> list[tuple[int, int, bytes, list[memoryview]]]:
+        kept, self._kept = self._kept, []
+        if kept:
             self.incoming.host.ownership.links_with_unsent_replies -= 1
+        return kept
+
+    def _drop_kept(self) -> None:
+        for _, number, _, _ in self._take_kept():
+            self.incoming.host.break_stream(self, number)
 
     def _send_kept(self) -> None:
-        kept = self._kept
-        self._drop_kept()
-        for incarnation, number, frame, buffers in kept:
-            if self.incarnation in (0, incarnation):  # a later incarnation may reuse call numbers
-                self._send_answer(number, self.readable(frame), buffers)
+        for incarnation, number, packed, buffers in self._take_kept():
+            if self.incarnation not in (0, incarnation):  # a later incarnation may reuse call numbers
+                continue
+            frame = self.readable(packed)
+            size = len(frame) + sum(buffer.nbytes for buffer in buffers)
+            if size >= wire.PIECE_BYTES and (error := self.too_large(size)) is not None:
+                self.incoming.host.break_stream(self, number)
+                self.fail(number, unencodable(None, None, self.node_id, error))
+            else:
+                self._send_next(number, frame, buffers)
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply to a peer's call."""
@@ -472,9 +492,9 @@ class Outbound:
         behind = self._behind.get(number)
         if behind is not None:
             behind.append((frame, buffers, is_effect))
-        elif not buffers and len(frame) < wire.PIECE_BYTES:
+        elif self.connection is None or (not buffers and len(frame) < wire.PIECE_BYTES):
             self._send_answer(number, frame, buffers)
-        elif self.connection is not None:
+        else:
             self._behind[number] = deque()
             effect = Answer(number) if is_effect else None
             self._send_parts(frame, buffers, None, lambda: self._answer_sent(number), effect=effect)

@@ -70,7 +70,6 @@ class NodeCalls:
         call.message = _MESSAGE
         call.link = link
         call.parcel = parcel = Parcel(_MESSAGE, number, frame, buffers, None)
-        route.credit = wire.WINDOW if link.is_up else 0  # these calls are few and small: no flow control
         router.routes.send(route, parcel)
         router.deadlines.watch()
         try:

@@ -224,7 +224,7 @@ class Router:
     def _failed(self, route: Route, error: BaseException) -> Call:
         """Return an already failed call. Raising the error here would keep the handler's frames alive."""
         call = Call(loop=self.loop)
-        call.number, call.route = 0, route
+        call.number, call.route, call.parcel = 0, route, None
         call.fail(self.localize(error))
         return call
 

@@ -20,7 +20,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, NodeStopped, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, Unreachable
 
 from ...actors.ref import display, is_spawned
 from ..activation.envelope import Envelope, Sink
@@ -32,6 +32,8 @@ from ..links.route import NOTHING, Route
 from ..transport import frames as wire
 from .deadlines import no_room_in_time, not_in_time
 from .forwarding import ForwardedParcel
+from .node_calls import SYSTEM
+from .resending import may_run_again, queue_again
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -343,6 +345,10 @@ class Routes:
             else:
                 link.connect_soon()
             return
+        if link is not None and route.kind.name == SYSTEM:  # node calls enter no mailbox, and nobody grants for them
+            while waiting and not (route.held or link.is_congested):
+                self._send_one(route, waiting.popleft())
+            return
         if route.kept:
             assert link is not None
             if link.is_held:
@@ -375,7 +381,7 @@ class Routes:
                 refused += 1
                 continue
             if link is None or call is None or parcel.is_large or not link.reads_record_lists:
-                route.credit -= self._send_one(route, parcel)
+                self._send_on_credit(route, parcel)
                 continue
             parcel.is_sent = True  # `_send_one` for a small ask, written out
             call.link = link
@@ -386,14 +392,14 @@ class Routes:
     def _flush_nested(self, route: Route, latest: Parcel | None) -> None:
         """Send the queued messages of running turns, which are exempt from link backpressure."""
         if latest is not None and latest.is_nested and not route.has_nested and not route.held:
-            route.kept -= self._send_one(route, route.waiting.pop())  # the only one: no search of a long queue
+            self._send_on_credit(route, route.waiting.pop())  # the only one: no search of a long queue
         while route.has_nested and route.kept > 0 and not route.held:
             parcel = next(filter(attrgetter("is_nested"), route.waiting), None)
             if parcel is None:
                 route.has_nested = False
             else:
                 route.waiting.remove(parcel)
-                route.kept -= self._send_one(route, parcel)
+                self._send_on_credit(route, parcel)
 
     def _lend(self, route: Route, link: Link) -> None:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
@@ -404,8 +410,7 @@ class Routes:
             if self._is_awaited(parcel) and (parcel.is_large or not link.trickle.admits(route, size)):
                 return
             del waiting[0]
-            if self._send_one(route, parcel):
-                route.kept -= 1
+            if self._send_on_credit(route, parcel):
                 link.trickle.lend(route, size)
 
     def _is_awaited(self, parcel: Parcel) -> bool:
@@ -413,35 +418,51 @@ class Routes:
         is_taken = parcel.taken is not None and parcel.taken.done()
         return not is_taken and (parcel.number == 0 or parcel.number in self._calls)
 
-    def _send_one(self, route: Route, parcel: Parcel) -> int:
-        """Send a dequeued message. Return the credit used: 1 if it went to a peer, otherwise 0."""
+    def _send_on_credit(self, route: Route, parcel: Parcel) -> bool:
+        """Send a dequeued message; return whether it used credit. Sending can start a hold, which hides the credit."""
+        if not self._send_one(route, parcel):
+            return False
+        if route.kept:
+            route.kept -= 1
+        else:
+            route.credit -= 1
+        return True
+
+    def _send_one(self, route: Route, parcel: Parcel) -> bool:
+        """Send a dequeued message; return whether it went to a peer."""
         link = route.link
-        taken = parcel.taken
-        call = self._calls.get(parcel.number)
-        if (taken is not None and taken.done()) or (parcel.number and call is None):
-            return 0
-        if link is not None and not link.reads_record_lists:
+        if not self._is_awaited(parcel):
+            return False
+        if link is None:  # this node became the owner while the message was queued
+            try:
+                frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
+                self._mark_sent(parcel, None)
+                self.incoming.message(None, route.kind, parcel.message, frame)
+            except CodecError as error:
+                what = f"{route.name}.{parcel.message.name}: the arguments could not be decoded on node {self._node_id}"
+                self._refuse(parcel, CodecError(f"{what}: {error}"))
+            return False
+        if not link.reads_record_lists:
             parcel.frame = link.readable(parcel.frame)
         is_large = parcel.is_large
-        if link is not None and is_large and (error := link.too_large(parcel.size)) is not None:
-            self._refuse(parcel, error)
-            return 0
-        parcel.is_sent = True
-        if call is not None:
-            call.link = link
-            call.parcel = parcel
-        if taken is not None:
-            taken.set_result(None)
-        if link is None:  # this node became the owner while the message was queued
-            frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
-            self.incoming.message(None, route.kind, parcel.message, frame)
-            return 0
+        if is_large and (refused := link.too_large(parcel.size)) is not None:
+            self._refuse(parcel, refused)
+            return False
+        self._mark_sent(parcel, link)
         if is_large:
             route.held += 1
             link.send_bulk(parcel, route)
         else:
             link.send(parcel.message, parcel.frame)
-        return 1
+        return True
+
+    def _mark_sent(self, parcel: Parcel, link: Link | None) -> None:
+        parcel.is_sent = True
+        if (call := self._calls.get(parcel.number)) is not None:
+            call.link = link
+            call.parcel = parcel
+        if parcel.taken is not None:
+            parcel.taken.set_result(None)
 
     def _credit(self, route: Route, credit: int) -> None:
         """Set a route's credit, hiding it from the fast path under backpressure or overload, or without a connection.
@@ -466,15 +487,16 @@ class Routes:
             route.credit, route.kept = 0, route.credit + route.kept
         link.open_routes.clear()
 
-    def lend(self, link: Link) -> None:
-        """Send the trickle that a peer accepts under backpressure, now that the send buffer has space again."""
-        for route in self._queued(link):
-            self._lend(route, link)
-
     def release(self, link: Link) -> None:
-        """Send the messages that were queued for a peer until it was connected, or until backpressure ended."""
+        """Send what a link now takes of its queued messages: it is connected, or its backpressure has eased."""
         for route in self._queued(link):
             self._flush(route)
+
+    def renew_credit(self, link: Link) -> None:
+        """Give a link's routes whole windows, because it has dropped messages that the peer will never grant."""
+        for route in link.routes:
+            self._credit(route, wire.WINDOW)
+        self.release(link)
 
     # ---- overloaded actors ---------------------------------------------------------------------
 
@@ -578,18 +600,20 @@ class Routes:
         for route in link.routes:
             route.credit, route.kept, route.held = 0, wire.WINDOW, 0
         link.open_routes.clear()
+        again: list[Call] = []
         later: list[Call] = []
         failed = 0
         for call in list(self._calls.values()):
             if call.link is not link or call.is_waiting:
                 continue
-            if call.parcel is not None and self._may_run_again(call):
-                self._resend(call)
+            if may_run_again(call):
+                again.append(call)
             elif failed >= TASKS_PER_SLICE and type(call) is Call:
                 later.append(call)
             else:
                 failed += 1
                 self._lose(call.number, call, link.peer, why)
+        self._resend(again, is_ahead=True)
         if later:
             self.host.run_in_slices(self._lose_each(later, link, why))
         if self._queued(link):
@@ -627,8 +651,8 @@ class Routes:
 
         Otherwise fail it after `REROUTE_TIMEOUT` seconds, unless the forwarding node has rerouted it.
         """
-        if call.parcel is not None and self._may_run_again(call):
-            self._resend(call)
+        if may_run_again(call):
+            self._resend([call], is_ahead=False)
             return
         link = call.link
 
@@ -638,34 +662,15 @@ class Routes:
 
         self.loop.call_later(REROUTE_TIMEOUT, lose)
 
-    def _may_run_again(self, call: Call) -> bool:
-        """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
-        message, sent = call.message, call.parcel
-        if message.streams:
-            return False
-        if message.options.read_only:
-            return True
-        if not message.is_transaction or not isinstance(sent, Parcel):
-            return False
-        frame = self.host.codec.unpack_parts(sent.frame, sent.buffers or ())
-        code, *_, meta = frame
-        if code != wire.REQUEST_X:
-            return False
-        *_, idempotency_key = meta
-        return idempotency_key is not None
-
-    def _resend(self, call: Call) -> None:
-        """Resend a call, to the same owner once it reconnects or to the next owner."""
-        sent = call.parcel
-        frame, buffers = (sent.frame, sent.buffers) if isinstance(sent, Parcel) else (sent, None)
-        assert frame is not None
-        call.parcel = parcel = Parcel(call.message, call.number, frame, buffers, None)
-        parcel.is_again = True
-        call.route = self._stored(call.route)  # the actor may have been local when it was called
-        call.route.wait(parcel)
-        self._queueing[call.route] = None
-        self._resolve_or_fail(call.route)
-        self._flush(call.route)  # resolving flushes only a stale route
+    def _resend(self, calls: list[Call], *, is_ahead: bool) -> None:
+        """Resend calls, to the same owner once it reconnects or to the next owner; ahead of queued messages or not."""
+        for call in reversed(calls) if is_ahead else calls:
+            call.route = self._stored(call.route)  # the actor may have been local when it was called
+            queue_again(call, is_ahead=is_ahead)
+        for route in dict.fromkeys(call.route for call in calls):
+            self._queueing[route] = None
+            self._resolve_or_fail(route)
+            self._flush(route)  # resolving flushes only a stale route
 
     # ---- forwarding ----------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ Effects are replies, stream items, stream ends, and a running turn's asks and te
 trace). Other frames reveal nothing that an actor did, and are always sent: calls from outside actors, forwarded
 messages, errors, and control or system frames.
 
-This code runs only while the node has no lease, so speed does not matter.
+This code runs only after a lease or a connection is lost, so speed does not matter.
 """
 
 from __future__ import annotations
@@ -44,9 +44,7 @@ Effect = Answer | Request | Told
 
 def effect_in(frame: bytes) -> Effect | None:
     """Return the turn effect in a packed frame, or None if it has none."""
-    parts: list[Any] = cast(Any, msgpack).unpackb(
-        frame, strict_map_key=False, unicode_errors="surrogatepass", object_pairs_hook=_skip_dict
-    )
+    parts = outline(frame)
     match parts[0]:
         case code if code in (REPLY, ITEM, END):
             return Answer(parts[1])
@@ -58,6 +56,14 @@ def effect_in(frame: bytes) -> Effect | None:
             return Told(parts[1]) if trace and not hops else None
         case _:
             return None
+
+
+def outline(frame: bytes) -> list[Any]:
+    """Unpack one of this node's own frames without its dicts and extensions, so that no application code runs."""
+    parts: list[Any] = cast(Any, msgpack).unpackb(
+        frame, strict_map_key=False, unicode_errors="surrogatepass", object_pairs_hook=_skip_dict
+    )
+    return parts
 
 
 def _skip_dict(pairs: list[tuple[Any, Any]]) -> None:
