@@ -8,11 +8,12 @@ import random
 import time
 import uuid
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest import mock
 
 from ringcast import (
     Actor,
@@ -32,6 +33,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.runtime.activation import idempotency
 from ringcast.runtime.stores import Claim, MemoryStore, Reply, Write
 from ringcast.runtime.stores.sqlite import SQLiteStore
 
@@ -489,6 +491,47 @@ async def pass_held(size: int, measure: Measure) -> None:
         await asyncio.gather(*waiting)
 
 
+async def keyed_calls(size: int, measure: Measure) -> None:
+    """Queue calls with idempotency keys at a busy actor that remembers no more than it has pending."""
+    async with a_node() as node:
+        desk = node.ref(Desk, 0)
+
+        def ask(count: int) -> list[asyncio.Task[None]]:
+            return [submit(using(desk, idempotency_key=uuid.uuid4().hex).ping) for _ in range(count)]
+
+        work, calls = submit(desk.work), ask(size)
+        with mock.patch.object(idempotency, "REMEMBERED_MAX", size):
+            async with measure(SAMPLES):
+                calls += ask(SAMPLES)
+        work.cancel()
+        await asyncio.gather(*calls)
+
+
+async def publishers(size: int, measure: Measure) -> None:
+    """Read the messages of tasks that all wait to publish to one full inbox."""
+    async with a_node() as node:
+        topic = node.topic("news", int)
+        async with topic.subscribe(buffer=10, when_full="wait") as inbox:
+            tasks = [asyncio.create_task(topic.publish(number)) for number in range(size + 1)]
+            await anext(inbox)
+            async with measure(size):
+                for _ in range(size):
+                    await anext(inbox)
+            await asyncio.gather(*tasks)
+
+
+async def subscribers(size: int, measure: Measure) -> None:
+    """Subscribe to a topic and unsubscribe, beside other subscribers for which publishers wait."""
+    async with a_node() as node, AsyncExitStack() as others:
+        topic = node.topic("news", int)
+        for _ in range(size):
+            await others.enter_async_context(topic.subscribe(when_full="wait"))
+        async with measure(SAMPLES):
+            for _ in range(SAMPLES):
+                async with topic.subscribe(when_full="wait"):
+                    pass
+
+
 async def bare_gather(size: int, measure: Measure) -> None:
     """Gather coroutines that yield once; compare with stop."""
     async with measure(size):
@@ -603,7 +646,10 @@ CURVES = {
     "expire": Curve(expire, is_sliced=True, is_quick=False),
     "close-link": Curve(close_link, largest=10_000, is_quick=False),
     "hold-link": Curve(hold_link, is_sliced=True),
-    "pass-held": Curve(pass_held, is_sliced=True),
+    "pass-held": Curve(pass_held, is_sliced=True, is_quick=False),
+    "keyed-calls": Curve(keyed_calls),
+    "publishers": Curve(publishers, is_sliced=True),
+    "subscribers": Curve(subscribers),
     "bare-gather": Curve(bare_gather, is_quick=False),
     "bare-wake": Curve(bare_wake, is_quick=False),
     "bare-cancel": Curve(bare_cancel, is_quick=False),

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
+from collections import OrderedDict
 from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -119,7 +120,7 @@ class Cell(Mailbox):
         """The running turn's message, if it is large and still charged to its peer's account."""
         self.side: SideTurns | None = None
         self.timers: set[Timer] | None = None
-        self.remembered: dict[tuple[str, str], Remembered] | None = None
+        self.remembered: OrderedDict[tuple[str, str], Remembered] | None = None
         self.children: Children | None = None
         """The actors that this actor supervises."""
         self.spawn_state: SpawnState | None = None

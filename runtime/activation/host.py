@@ -15,6 +15,7 @@ import hashlib
 import math
 import random
 import zlib
+from collections import OrderedDict
 from collections.abc import Callable, Container, Coroutine, Iterable, Iterator
 from functools import partial
 from itertools import chain
@@ -257,7 +258,7 @@ class Host:
             return envelope
         message, args, kwargs, _, number, deadline, callers, trace = envelope
         if cell.remembered is None:
-            cell.remembered = {}
+            cell.remembered = OrderedDict()
         place = (message.name, once)
         # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
         arguments = hashlib.sha256(self.codec.pack([list(args), kwargs or {}])).digest()

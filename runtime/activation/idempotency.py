@@ -10,6 +10,7 @@ actor holds it. So one client cannot use up the bytes of another.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -24,6 +25,9 @@ KEEP = 24 * 3600.0
 
 REMEMBERED_MAX = 4096
 """Replies that one activation remembers."""
+
+EVICTION_CHECKS = 16
+"""The most keys that one call looks at to make room. Later calls continue from there."""
 
 CLIENT_BYTES_MAX = 16 << 20
 """Bytes of replies that one node remembers for the clients of one credential; the latest is kept in any case."""
@@ -173,13 +177,14 @@ class Remembered:
         raise AssertionError("a stream takes no idempotency key")
 
 
-def make_room(remembered: dict[tuple[str, str], Remembered]) -> None:
-    """Evict the oldest replies to make room for one more. Running calls are kept."""
-    while len(remembered) >= REMEMBERED_MAX:
-        oldest = next((place for place, one in remembered.items() if one.is_done), None)
-        if oldest is None:
+def make_room(remembered: OrderedDict[tuple[str, str], Remembered]) -> None:
+    """Evict the oldest replies to make room for one more. Running calls are kept, and count as new."""
+    for _ in range(EVICTION_CHECKS):
+        if len(remembered) < REMEMBERED_MAX:
             return
-        del remembered[oldest]
+        place, oldest = remembered.popitem(last=False)
+        if not oldest.is_done:
+            remembered[place] = oldest
 
 
 def _arguments_digest(arguments: bytes, sink: Sink) -> bytes:

@@ -1,9 +1,10 @@
-"""`Signal`: a condition variable without a lock, for code on one event loop."""
+"""Condition variables without a lock, for code on one event loop. Giving up a wait never searches the waiters."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+from collections import OrderedDict
 
 from ringcast.clock import monotonic
 
@@ -34,6 +35,29 @@ class Signal:
             del self._waiters[waiter]
             if timer is not None:
                 timer.cancel()
+
+
+class Line:
+    """Tasks that wait for the same thing, of which only the first watches it. Each has a signal of its own."""
+
+    def __init__(self) -> None:
+        """Start empty."""
+        self.places: OrderedDict[Signal, None] = OrderedDict()
+
+    def join(self, me: Signal) -> bool:
+        """Stand at the end, unless in the line already; return whether `me` is first."""
+        self.places[me] = None
+        return next(iter(self.places)) is me
+
+    def leave(self, me: Signal) -> None:
+        """Give up a place, and wake the task that is first now."""
+        del self.places[me]
+        self.wake_first()
+
+    def wake_first(self) -> None:
+        """Wake the first task, if there is one."""
+        if self.places:
+            next(iter(self.places))()
 
 
 def _resolve(waiter: asyncio.Future[None]) -> None:

@@ -8,6 +8,7 @@ does the sending.
 from __future__ import annotations
 
 import itertools
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -75,7 +76,7 @@ class Link(Outbound):
         """The routes that may have credit on the fast path, which backpressure must take away."""
         self.backlog: list[Parcel] = []
         self.messages: dict[int, tuple[Kind, Message]] = {}
-        self.cancelled: dict[int, float] = {}
+        self.cancelled: OrderedDict[int, float] = OrderedDict()
         self.received = 0
         self.account = Account(router.in_flight, router.link_in_flight_bytes, self._ask_to_hold)
         """Counts the bytes of the peer's messages that are queued on this node."""

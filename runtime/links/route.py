@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from ...actors.ref import display
@@ -74,6 +75,13 @@ class Route:
         if self.waiting is NOTHING:
             self.waiting = deque()
         self.waiting.append(parcel)
+
+    def put_nested_first(self) -> None:
+        """Move the messages of running turns to the front, in order, so that one search finds them all."""
+        ordered = sorted(self.waiting, key=attrgetter("is_nested"), reverse=True)
+        self.waiting.clear()
+        self.waiting.extend(ordered)
+        self.has_nested = bool(ordered) and ordered[0].is_nested
 
     @property
     def name(self) -> str:

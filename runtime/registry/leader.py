@@ -24,7 +24,7 @@ Requests for a partition wait until its rows have been checked against the view.
 from __future__ import annotations
 
 import enum
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
@@ -100,7 +100,7 @@ class Leader:
         self._queued: dict[int, deque[Callable[[float], list[Effect]]]] = {}
         self._to_start: dict[Identity, dict[RowId, None]] = {}
         self._starting: dict[Identity, frozenset[RowId]] = {}
-        self._again_at: dict[RowId, float] = {}
+        self._again_at: OrderedDict[RowId, float] = OrderedDict()
         self._count = 0
 
     # ---- views -----------------------------------------------------------------------------------

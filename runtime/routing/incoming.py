@@ -21,6 +21,7 @@ from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
 from ..activation.mailbox import charge
 from ..activation.streams import StreamDeadline
+from ..flow.slices import BUDGET, CHECK
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
@@ -351,7 +352,7 @@ class Incoming:
 
     def forget_old_cancels(self, link: Link, now: float) -> None:
         """Drop expired records of cancels. Most belong to calls that had already been answered."""
-        while link.cancelled:
+        for _ in range(min(len(link.cancelled), BUDGET // CHECK)):  # each later read continues
             oldest, until = next(iter(link.cancelled.items()))
             if until > now:
                 return

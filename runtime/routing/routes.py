@@ -16,7 +16,6 @@ import threading
 from collections import deque
 from collections.abc import Collection
 from itertools import islice
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
@@ -394,12 +393,10 @@ class Routes:
         if latest is not None and latest.is_nested and not route.has_nested and not route.held:
             self._send_on_credit(route, route.waiting.pop())  # the only one: no search of a long queue
         while route.has_nested and route.kept > 0 and not route.held:
-            parcel = next(filter(attrgetter("is_nested"), route.waiting), None)
-            if parcel is None:
-                route.has_nested = False
+            if route.waiting and route.waiting[0].is_nested:
+                self._send_on_credit(route, route.waiting.popleft())
             else:
-                route.waiting.remove(parcel)
-                self._send_on_credit(route, parcel)
+                route.put_nested_first()
 
     def _lend(self, route: Route, link: Link) -> None:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""

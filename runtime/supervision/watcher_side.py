@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -102,7 +103,7 @@ class WatcherSide:
         self._numbers = itertools.count(1)
         self._watches: dict[int, Watch] = {}
         self._by_watcher: dict[Target, dict[Target, int]] = {}
-        self._notified: dict[tuple[Target, Target], int] = {}
+        self._notified: OrderedDict[tuple[Target, Target], int] = OrderedDict()
         """The view number of the last notice, by keyed watcher and target."""
         self._handing: set[asyncio.Task[Any]] = set()
         self._review: Job = self._review_watches([], set())

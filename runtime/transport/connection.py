@@ -29,6 +29,7 @@ from ...security.trust import explained
 from ...security.tunnel import Tunnel
 from ..codec.unpacker import FrameUnpacker, may_declare_long_list
 from ..flow.in_flight import SMALL_BATCH
+from ..flow.wakeup import Signal
 from .frames import ACK, BATCH, BATCH_FRAMES, BULKS, HEAD, MAX_HELLO, PIECE_BIT, PIECE_BYTES, PIECE_HEAD, hello_of
 from .large_messages import LargeIncoming, LargeOutgoing
 from .large_reads import LargeReads
@@ -93,7 +94,7 @@ class Connection(asyncio.Protocol):
         self.room = 0
         """Total bytes of large messages that the peer accepts at once. A larger message is sent alone."""
         self.is_paused = False
-        self._drained: asyncio.Future[None] | None = None
+        self._drained = Signal()
         self._buffer: bytearray | None = None
         self._need = 4
         self._piece = 0
@@ -138,18 +139,13 @@ class Connection(asyncio.Protocol):
         if self._is_holding and self.link is not None:
             self._is_holding = False
             self.link.hold_back("line", False)
-        if self._drained is not None:
-            if not self._drained.done():
-                self._drained.set_result(None)
-            self._drained = None
+        self._drained()
         self.send_pieces()
 
     async def drained(self) -> None:
         """Wait until the write buffer has room."""
         if self.is_paused:
-            if self._drained is None:
-                self._drained = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._drained)
+            await self._drained.wait()
 
     def data_received(self, data: bytes | memoryview) -> None:
         """Deliver complete batches and collect pieces. Malformed data aborts the connection."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
+from ...flow.wakeup import Signal
 from ..shared import Service, Shared, cell_of, shared_of
 from .lru import Lru
 from .parts import PARTS, Part
@@ -42,7 +43,7 @@ class Caches(Service):
         """Start empty."""
         super().__init__(shared)
         self.memories: defaultdict[str, _Memory] = defaultdict(_Memory)
-        self.making: dict[tuple[str, str], asyncio.Future[bytes]] = {}
+        self.making: dict[tuple[str, str], tuple[asyncio.Future[bytes], Signal]] = {}
         """The calls of `Cache.get_or` that others on this node wait for, by cache and key."""
 
     def view_changed(self, view: View) -> None:

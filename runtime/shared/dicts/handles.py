@@ -20,6 +20,7 @@ from ....actors.keys import plain_key
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.turn import running_turn
 from ....actors.verbs import using
+from ...flow.wakeup import Signal
 from ...stores.interfaces import settle
 from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .cache_parts import CachePart, Caches
@@ -285,11 +286,12 @@ class CacheHandle(DictHandle, Cache[Any, Any]):
         if (found := await self.get(key, _MISSING)) is not _MISSING:
             return found
         making, name = self._shared.service(Caches).making, (self.name, key_text(key))
-        while (first := making.get(name)) is not None:
-            await asyncio.wait([first])
+        while name in making:
+            first, ended = making[name]
+            await ended.wait()
             if not first.cancelled():
                 return self._value(first.result())
-        outcome = making[name] = self._shared.host.loop.create_future()
+        outcome, ended = making[name] = self._shared.host.loop.create_future(), Signal()
         try:
             outcome.set_result(await self._make(key, lambda: make(*args, **kwargs)))
         except Exception as error:
@@ -297,6 +299,7 @@ class CacheHandle(DictHandle, Cache[Any, Any]):
         finally:
             del making[name]
             outcome.cancel()
+            ended()
         return self._value(outcome.result())
 
     async def _make(self, key: Any, make: Callable[[], Any]) -> bytes:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import OrderedDict
 from typing import Any
 
 from ringcast.clock import monotonic
 
-from ...flow.wakeup import Signal
+from ...flow.wakeup import Line, Signal
 from ..owner import RETRY, OwnedService, Owner, shard_of
 from ..shared import Shared
 from .limiter_rules import Allowance, LimiterRules, LimiterState
@@ -35,7 +34,8 @@ class WaitQueue:
         self.link = limiters.link(shard_of(name))
         self.allowance = self.link.state.allowances[name] = Allowance(self._answered)
         self.limit, self.period = 1, 1.0
-        self.waiters: OrderedDict[Signal, None] = OrderedDict()
+        self._line = Line()
+        self.waiters = self._line.places
         self._trying_once: dict[Signal, None] = {}
         self._errors: dict[Signal, BaseException] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -43,12 +43,11 @@ class WaitQueue:
     async def enter(self, end: float, tries_once: bool) -> bool:
         """Take an entry, after the tasks that came earlier. Return False at the monotonic time `end`."""
         allowance, me = self.allowance, Signal()
-        self.waiters[me] = None
         if tries_once:
             self._trying_once[me] = None
         try:
             while me not in self._errors:
-                is_first = next(iter(self.waiters)) is me
+                is_first = self._line.join(me)
                 if is_first and not allowance.left:
                     self.link.state.want(self._name, self.limit, self.period, len(self.waiters))
                     self.link.flush()
@@ -61,10 +60,9 @@ class WaitQueue:
                     await me.wait(min(end, monotonic() + RETRY) if is_first and allowance.left else end)
             raise self._errors[me]
         finally:
-            del self.waiters[me]
             self._trying_once.pop(me, None)
             self._errors.pop(me, None)
-            self._wake_first()
+            self._line.leave(me)
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in all waiting tasks."""
@@ -72,16 +70,12 @@ class WaitQueue:
             self._errors[waiter] = error
             waiter()
 
-    def _wake_first(self) -> None:
-        if self.waiters:
-            next(iter(self.waiters))()
-
     def _answered(self) -> None:
         if self.allowance.is_full:
             for waiter in self._trying_once:
                 waiter()
         else:
-            self._wake_first()
+            self._line.wake_first()
             self._hold()
 
     def _hold(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -28,6 +29,8 @@ class Hub:
         """The number of inboxes, confirmed or not."""
         self.blocking: dict[BufferedInbox[Any], None] = {}
         """The inboxes that make publishers wait, confirmed or not."""
+        self.buffers: Counter[int] = Counter()
+        """The number of blocking inboxes of each size."""
         self.window = self.requested = self.confirmed = 0
         self.positions: dict[str, int] = {}
         """The number of the next message of each stream."""
@@ -38,6 +41,18 @@ class Hub:
         """Why no confirmation will come."""
         self.changed = Signal()
         """Fires with a confirmation, and when a blocking inbox gets room."""
+
+    def add_blocking(self, inbox: BufferedInbox[Any]) -> None:
+        """Make publishers wait for an inbox."""
+        self.blocking[inbox] = None
+        self.buffers[inbox.buffer] += 1
+        inbox.on_room = self.changed
+
+    def remove_blocking(self, inbox: BufferedInbox[Any]) -> None:
+        """Stop making publishers wait for an inbox, if they did."""
+        if inbox in self.blocking:
+            del self.blocking[inbox]
+            self.buffers -= Counter([inbox.buffer])
 
     def confirm(self, number: int, positions: dict[str, int]) -> None:
         """Note a confirmation. The first one sets the positions from which missed messages are counted."""

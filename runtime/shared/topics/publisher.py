@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
-from ...flow.wakeup import Signal
+from ...flow.wakeup import Line, Signal
 from ..owner import RETRY
 
 if TYPE_CHECKING:
@@ -106,6 +106,8 @@ class Publisher:
         self.error: BaseException | None = None
         """Why no copy of the subscribers will come."""
         self.changed = Signal()
+        self.line = Line()
+        """The tasks that wait to publish."""
 
     def set_subscribers(self, windows: dict[str, int]) -> None:
         """Open and close outlets. Subscribers on this node are served without one."""

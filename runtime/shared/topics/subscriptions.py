@@ -233,9 +233,10 @@ class Subscriptions:
     async def _record(self, topic: str, method: str | None, terms: Terms | None) -> None:
         """Replace the records for a topic and handler by `terms`."""
         cell, added = self._cell, [] if terms is None else [terms.text]
+        prefix = f"[{json.dumps(topic)},"  # spares parsing the records of other topics
 
         def stays(text: str) -> bool:
-            return text in added or not _matches(Terms.parse(text), topic, method)
+            return not text.startswith(prefix) or text in added or not _matches(Terms.parse(text), topic, method)
 
         if isinstance(cell, DurableCell):
             known = cell.reminders.known

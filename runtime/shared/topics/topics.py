@@ -16,6 +16,7 @@ from ....actors.turn import DEADLINE, running_turn
 from ...activation.context import open_transaction
 from ...activation.ownership import check_not_fenced
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
+from ...flow.wakeup import Signal
 from ..owner import OwnedService, Owner, shard_of
 from ..shared import Shared
 from .hub import Hub
@@ -76,30 +77,42 @@ class Topics(OwnedService[TopicState]):
 
     async def publish(self, name: str, packed: bytes, deadline: float = math.inf) -> None:
         """Send a message, after waiting for the subscribers, the lease and room until the monotonic `deadline`."""
-        end = min(deadline, monotonic() + self.shared.router.ask_timeout)
-        while True:
-            await self.host.lease_watch.permit()
-            self.shared.require_member(f"topic {name!r}")
-            publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
-            until, changed = publisher.blocked_until(), publisher.changed
-            if hub is not None and not hub.has_room:
-                until, changed = math.inf, hub.changed
-            if publisher.error is not None:
-                raise publisher.error.with_traceback(None)
-            if min(until, end) > monotonic():
-                await changed.wait(min(until, end))
-            elif until == math.inf:
-                raise self._full(name) if publisher.has_copy else self._unanswered(name)
-            elif hub is not None and room_in(hub.inboxes) <= 0:
-                await let_readers_run(hub.inboxes)
-            else:
-                break
+        publisher, hub = await self._wait_for_room(name, min(deadline, monotonic() + self.shared.router.ask_timeout))
         publisher.send(packed)
         if hub is not None:
             hub.put(publisher.stream, publisher.position, (packed,))
         if publisher.burst_bytes > BATCH_BYTES:
             publisher.burst_bytes = 0
             await asyncio.sleep(0)
+
+    async def _wait_for_room(self, name: str, end: float) -> tuple[Publisher, Hub | None]:
+        """Wait until a message may be sent. Tasks wait in line, or room for one message would wake them all."""
+        me, line = Signal(), None
+        try:
+            while True:
+                await self.host.lease_watch.permit()
+                self.shared.require_member(f"topic {name!r}")
+                publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
+                now, until, changed = monotonic(), publisher.blocked_until(), publisher.changed
+                if hub is not None and not hub.has_room:
+                    until, changed = math.inf, hub.changed
+                if publisher.error is not None:
+                    raise publisher.error.with_traceback(None)
+                if until == math.inf and end <= now:
+                    raise self._full(name) if publisher.has_copy else self._unanswered(name)
+                inboxes, is_blocked = () if hub is None else hub.inboxes, min(until, end) > now
+                if not is_blocked and room_in(inboxes) > 0:
+                    return publisher, hub
+                line = line or publisher.line
+                if not line.join(me) and end > now:
+                    await me.wait(end)
+                elif is_blocked:
+                    await changed.wait(min(until, end))
+                else:
+                    await let_readers_run(inboxes)
+        finally:
+            if line is not None:
+                line.leave(me)
 
     def _full(self, name: str) -> MailboxFull:
         what = f'a subscriber of topic {name!r} with when_full="wait" had no room in time: publish again later'
@@ -148,8 +161,7 @@ class Topics(OwnedService[TopicState]):
         hub = self.hubs.setdefault(name, Hub())
         hub.entered += 1
         if inbox.when_full == "wait":
-            hub.blocking[inbox] = None
-            inbox.on_room = hub.changed
+            hub.add_blocking(inbox)
         self._announce(name, hub, is_forced=needs_streams or not hub.requested)
         number, end = hub.requested, monotonic() + self.shared.router.ask_timeout
         while hub.confirmed < number or self.host.ended:
@@ -165,13 +177,13 @@ class Topics(OwnedService[TopicState]):
         hub = self.hubs[name]
         hub.entered -= 1
         hub.inboxes.pop(inbox, None)
-        hub.blocking.pop(inbox, None)
+        hub.remove_blocking(inbox)
         hub.changed()
         self._announce(name, hub, is_forced=False)
 
     def _announce(self, name: str, hub: Hub, *, is_forced: bool) -> None:
         link = self.link(shard_of(name))
-        window = min((min(inbox.buffer, 1 << 32) for inbox in hub.blocking), default=0)
+        window = min(min(hub.buffers, default=0), 1 << 32)
         if not hub.entered:
             del self.hubs[name]
             link.state.unsubscribe(name)
