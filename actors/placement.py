@@ -50,7 +50,9 @@ class Labels:
         """Name the labels that a member must carry, with their values."""
         if not labels or not all(isinstance(value, str) for value in labels.values()):
             raise TypeError('Labels takes at least one name="value", such as Labels(gpu="1")')
-        object.__setattr__(self, "wanted", tuple(sorted(labels.items())))
+        # Plain strings, because other nodes may not have imported the class of a `StrEnum`.
+        plain = {str.__str__(name): str.__str__(value) for name, value in labels.items()}
+        object.__setattr__(self, "wanted", tuple(sorted(plain.items())))
 
 
 def check_on(on: object) -> None:

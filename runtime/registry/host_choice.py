@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, Unreachable
+from ringcast.errors import NOT_SENT, CallError, CodecError, Unreachable
 
 from ...actors.placement import Labels, LeastLoaded, Near, Placement
 from ...actors.ref import SPAWNED, ActorRef, display
@@ -52,12 +52,28 @@ class HostChoice:
         """Return the host of a row in the common case: the ring decides, and no other node has to be asked."""
         kinds, (name, path) = self._host.kinds, row.id
         owners = kinds.owners(kinds.named(name))
-        if not owners or placement_from_wire(self._host.codec.unpack(row.spec)[1]) is not None:
-            return None
+        try:
+            if not owners or self._placement(row) is not None:
+                return None
+        except Unreachable:
+            return None  # `_place_later` reports it
         member = kinds.members.get(owners[partition_of(key_hash(name, (SPAWNED, path)))])
         if member is None or self._system.peers.is_over(member.id):
             return None
         return member.identity if member.id == self._host.node_id or member.has_secret else None
+
+    def _placement(self, row: Row) -> Placement | None:
+        """Decode a row's placement.
+
+        Raises:
+            Unreachable: If it holds a value whose class this node lacks.
+        """
+        try:
+            return placement_from_wire(self._host.codec.unpack(row.spec)[1])
+        except CodecError as error:
+            actor = display(row.type_name, (SPAWNED, row.path))
+            what = f"the placement of {actor} cannot be decoded on node {self._host.node_id}: {error}"
+            raise Unreachable(what, certainty=NOT_SENT, actor=actor) from None
 
     async def _place_later(self, row: Row, is_new: bool) -> None:
         try:
@@ -82,7 +98,7 @@ class HostChoice:
         kinds = self._host.kinds
         kind = kinds.named(row.type_name)
         key = SPAWNED, row.path
-        placement = placement_from_wire(self._host.codec.unpack(row.spec)[1])
+        placement = self._placement(row)
         ids = kinds.hosts(kind)
         if isinstance(placement, Near):
             try:
