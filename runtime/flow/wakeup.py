@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import OrderedDict
+from itertools import islice
 
 from ringcast.clock import monotonic
 
@@ -22,6 +23,11 @@ class Signal:
         """Wake all current waiters."""
         for waiter in self._waiters:
             _resolve(waiter)
+
+    @property
+    def has_fired(self) -> bool:
+        """Whether a task has been woken, and has not run yet."""
+        return any(waiter.done() for waiter in self._waiters)
 
     async def wait(self, until: float = math.inf) -> None:
         """Return when woken, or at the monotonic time `until`."""
@@ -49,15 +55,17 @@ class Line:
         self.places[me] = None
         return next(iter(self.places)) is me
 
-    def leave(self, me: Signal) -> None:
-        """Give up a place, and wake the task that is first now."""
+    def leave(self, me: Signal, count: int = 1) -> None:
+        """Give up a place. If it was the first, wake the next `count` tasks, unless the next is about to run anyway."""
+        was_first = next(iter(self.places)) is me
         del self.places[me]
-        self.wake_first()
+        if was_first and self.places and not next(iter(self.places)).has_fired:
+            self.wake(count)
 
-    def wake_first(self) -> None:
-        """Wake the first task, if there is one."""
-        if self.places:
-            next(iter(self.places))()
+    def wake(self, count: int | None = 1) -> None:
+        """Wake the first `count` tasks, or all."""
+        for place in islice(self.places, count):
+            place()
 
 
 def _resolve(waiter: asyncio.Future[None]) -> None:

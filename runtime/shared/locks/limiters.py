@@ -75,7 +75,7 @@ class WaitQueue:
             for waiter in self._trying_once:
                 waiter()
         else:
-            self._line.wake_first()
+            self._line.wake()
             self._hold()
 
     def _hold(self) -> None:

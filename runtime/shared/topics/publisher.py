@@ -108,6 +108,8 @@ class Publisher:
         self.changed = Signal()
         self.line = Line()
         """The tasks that wait to publish."""
+        self.blocked_at = 0
+        """The position at which a task last had to wait."""
 
     def set_subscribers(self, windows: dict[str, int]) -> None:
         """Open and close outlets. Subscribers on this node are served without one."""
@@ -119,8 +121,10 @@ class Publisher:
                 if node not in self.outlets:
                     self.outlets[node] = Outlet(self, node)
                 self.outlets[node].window = window
-        self.has_copy, self.error, self.may_wait = True, None, any(windows.values())
         self.changed()
+        if not self.has_copy:
+            self.line.wake(None)
+        self.has_copy, self.error, self.may_wait = True, None, any(windows.values())
 
     def send(self, packed: bytes) -> None:
         """Queue a message for every subscribing node."""

@@ -28,6 +28,9 @@ T = TypeVar("T")
 IDLE = 60.0
 """Seconds without a message after which a node stops following the subscribers of a topic."""
 
+WAKE_MAX = 128
+"""The most waiting publishers that one successful publisher wakes in addition to the next."""
+
 FLUSH = 5.0
 """Seconds for which a leaving node waits for a subscribing node to acknowledge its messages."""
 
@@ -87,7 +90,7 @@ class Topics(OwnedService[TopicState]):
 
     async def _wait_for_room(self, name: str, end: float) -> tuple[Publisher, Hub | None]:
         """Wait until a message may be sent. Tasks wait in line, or room for one message would wake them all."""
-        me, line = Signal(), None
+        me, line, followers = Signal(), None, 1
         try:
             while True:
                 await self.host.lease_watch.permit()
@@ -102,8 +105,9 @@ class Topics(OwnedService[TopicState]):
                     raise self._full(name) if publisher.has_copy else self._unanswered(name)
                 inboxes, is_blocked = () if hub is None else hub.inboxes, min(until, end) > now
                 if not is_blocked and room_in(inboxes) > 0:
+                    followers += min(publisher.position - publisher.blocked_at, WAKE_MAX)  # doubles while there is room
                     return publisher, hub
-                line = line or publisher.line
+                line, publisher.blocked_at = line or publisher.line, publisher.position
                 if not line.join(me) and end > now:
                     await me.wait(end)
                 elif is_blocked:
@@ -112,7 +116,7 @@ class Topics(OwnedService[TopicState]):
                     await let_readers_run(inboxes)
         finally:
             if line is not None:
-                line.leave(me)
+                line.leave(me, followers)
 
     def _full(self, name: str) -> MailboxFull:
         what = f'a subscriber of topic {name!r} with when_full="wait" had no room in time: publish again later'
