@@ -268,8 +268,7 @@ class Host:
             return None
         remembered = cell.remembered
         make_room(remembered)
-        first = Remembered(once, arguments, sink, number, self.codec.copy, partial(remembered.pop, place, None))
-        remembered[place] = first
+        first = remembered[place] = Remembered(remembered, place, arguments, sink, number, self.codec.copy)
         return (message, args, kwargs, first, number, deadline, callers, trace)
 
     async def wait_for_view(self, seconds: float) -> None:
@@ -349,6 +348,7 @@ class Host:
         """Make a stream fail instead of continuing, because one of its items was dropped."""
         if (outflow := self.outflows.get(sink, {}).get(number)) is not None:
             outflow.has_gap = True
+            outflow.pull(1)  # the reader makes no room for items that it never gets
 
     def close_streams(self, sink: Sink) -> None:
         """End the streams of a reader whose link has ended."""

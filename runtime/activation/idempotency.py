@@ -71,13 +71,14 @@ class Remembered:
 
     __slots__ = (
         "__weakref__",
+        "_cache",
         "_dismissed",
         "_keep",
+        "_place",
         "_value",
         "_waiting",
         "arguments",
         "expires",
-        "forget",
         "is_done",
         "key",
         "peer",
@@ -85,24 +86,24 @@ class Remembered:
 
     def __init__(
         self,
-        key: str,
+        cache: OrderedDict[tuple[str, str], Remembered],
+        place: tuple[str, str],
         arguments: bytes,
         sink: Sink,
         number: int,
         keep: Callable[[Any], Any],
-        forget: Callable[[], object],
     ) -> None:
         """Register the first caller.
 
         Args:
-            key: The idempotency key.
+            cache: The calls that the activation remembers, oldest reply first.
+            place: The key in `cache`: the handler's name and the idempotency key.
             arguments: The digest of the call's arguments, which tells a retry from a reused key.
             sink: The first caller's sink.
             number: The first caller's call number.
             keep: Copies the reply, so that the actor cannot change it afterwards.
-            forget: Removes the key from the cache.
         """
-        self.key = key
+        self._cache, self._place, self.key = cache, place, place[1]
         self.arguments = _arguments_digest(arguments, sink)
         self.peer = sink.peer
         self.is_done = False
@@ -111,7 +112,10 @@ class Remembered:
         self._waiting = [(sink, number)]
         self._dismissed: list[tuple[Sink, int]] = []
         self._keep = keep
-        self.forget = forget
+
+    def forget(self) -> None:
+        """Remove the key from the cache."""
+        self._cache.pop(self._place, None)
 
     def join(self, arguments: bytes, sink: Sink, number: int, actor: str, method: str) -> None:
         """Answer a duplicate from memory, or have it wait for the first."""
@@ -139,6 +143,8 @@ class Remembered:
     def reply(self, number: int, value: Any) -> None:
         """Cache the reply and send it to all waiting callers."""
         self.is_done = True
+        if self._place in self._cache:
+            self._cache.move_to_end(self._place)
         first = self.first
         try:
             if isinstance(first, ClientSink):
@@ -178,7 +184,7 @@ class Remembered:
 
 
 def make_room(remembered: OrderedDict[tuple[str, str], Remembered]) -> None:
-    """Evict the oldest replies to make room for one more. Running calls are kept, and count as new."""
+    """Evict the oldest replies to make room for one more. Running calls are kept."""
     for _ in range(EVICTION_CHECKS):
         if len(remembered) < REMEMBERED_MAX:
             return

@@ -448,7 +448,7 @@ class Routes:
         self._mark_sent(parcel, link)
         if is_large:
             route.held += 1
-            link.send_bulk(parcel, route)
+            link.send_bulk(parcel, route, may_be_held=not parcel.is_nested and route.kind.name != SYSTEM)
         else:
             link.send(parcel.message, parcel.frame)
         return True

@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from ringcast import Actor, ActorStopped, CallError, MailboxFull, Node, Seeds, handler, props, submit, tell, using
-from ringcast.runtime.activation import queue_search
+from ringcast.runtime.activation import idempotency, queue_search
 from ringcast.runtime.activation.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
 from ringcast.runtime.activation.keyed_queue import KeyedQueue
@@ -248,3 +248,20 @@ async def test_tells_that_expire_together_fail_a_few_at_a_time(here: Place) -> N
     assert {type(told.exception()) for told in tells} == {MailboxFull}
     gates.let_go("gate")
     await blocked
+
+
+async def test_the_oldest_replies_are_forgotten_after_a_crowd_of_idempotency_keys(
+    here: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def note(number: int) -> asyncio.Task[None]:
+        return submit(using(here.node.ref(Item, 0), idempotency_key=str(number)).note, number)
+
+    monkeypatch.setattr(idempotency, "REMEMBERED_MAX", 100)
+    blocked = submit(here.node.ref(Item, 0).block)
+    await gates.entered("gate")
+    calls = [note(number) for number in range(150)]
+    gates.let_go("gate")
+    await asyncio.gather(blocked, *calls)
+    for number in [*range(150, 160), *range(60, 160), 59]:
+        await note(number)
+    assert gates.seen == [*range(160), 59]

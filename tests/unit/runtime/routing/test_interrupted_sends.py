@@ -22,6 +22,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.runtime.activation.streams import WINDOW
 from ringcast.runtime.links import outbound
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.stores import MemoryStore
@@ -51,7 +52,8 @@ class Clerk(Actor):
 
     async def items(self) -> AsyncGenerator[str]:
         await gates.passing("gate")
-        yield "a"
+        for _ in range(WINDOW - 1):
+            yield "a"
         yield "b" * 100_000
         await gates.passing("last")
         yield "c"
@@ -174,6 +176,16 @@ async def test_node_calls_need_no_credit(pair: Pair, trouble: str) -> None:
     pair.link.hold_back("peer", False)
 
 
+async def test_a_large_node_call_does_not_wait_for_room_in_mailboxes(pair: Pair) -> None:
+    async def size(data: bytes) -> int:
+        return len(data)
+
+    pair.peer._parts.system.verbs["size"] = size
+    pair.link.hold_back("peer", True)
+    assert await pair.caller._parts.system.call(pair.peer.id, "size", bytes(200_000)) == 200_000
+    pair.link.hold_back("peer", False)
+
+
 async def test_a_hold_that_begins_in_the_middle_of_sending_stops_the_rest(pair: Pair) -> None:
     clerk, link = await pair.on(pair.peer, Clerk), pair.link
     link.hold_back("the test", True)
@@ -198,7 +210,7 @@ async def test_tells_that_are_dropped_with_the_lease_leave_the_window_whole(pair
 
 
 async def a_stream_without_a_connection(pair: Pair, patch: pytest.MonkeyPatch) -> asyncio.Task[list[str]]:
-    """Let a stream yield two items as a forwarded one does, before its node is connected to the reader's."""
+    """Let a stream fill its window as a forwarded one does, before its node is connected to the reader's."""
 
     async def read(clerk: Clerk) -> list[str]:
         return [item[0] async for item in clerk.items()]
@@ -206,11 +218,12 @@ async def a_stream_without_a_connection(pair: Pair, patch: pytest.MonkeyPatch) -
     patch.setattr(outbound, "ANSWERS_KEPT", 60.0)
     reading = asyncio.create_task(read(await pair.on(pair.peer, Clerk)))
     await gates.entered("gate")
-    for call in pair.caller._router.calls.values():
-        call.link = None
+    (call,) = [call for call in pair.caller._router.calls.values() if call.message.streams]
+    call.link = None
     patch.setattr(pair.peer._host, "close_streams", id)
     pair.stop_dialling(patch)
     pair.disconnect()
+    call.link = pair.link
     gates.let_go("gate")
     await gates.entered("last")
     return reading
@@ -221,7 +234,7 @@ async def test_large_items_wait_for_the_connection_to_their_reader(pair: Pair) -
         reading = await a_stream_without_a_connection(pair, patch)
     pair.back.connect_soon()
     gates.let_go("last")
-    assert await reading == ["a", "b", "c"]
+    assert await reading == [*"a" * (WINDOW - 1), "b", "c"]
 
 
 async def test_a_stream_fails_if_its_items_have_waited_in_vain(pair: Pair) -> None:
