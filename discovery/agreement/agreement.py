@@ -302,7 +302,9 @@ class Agreement:
     def _found(self, now: float) -> list[Effect]:
         created_ms = self._first_incarnation + int((now - self._started_at) * 1000)
         lineage = new_lineage(created_ms, self._rng)
-        return self._enter((View(lineage, 1, (self.me,), round(self._profile.lease * 1000)),), now)
+        effects = self._enter((View(lineage, 1, (self.me,), round(self._profile.lease * 1000)),), now)
+        self._meet_at = now  # nodes that have waited for this one then apply together, and share one view
+        return effects
 
     def _on_decided(self, views: tuple[View, ...], now: float) -> list[Effect]:
         """Enter the lineage if the latest view contains this run."""

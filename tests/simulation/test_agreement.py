@@ -19,17 +19,17 @@ COUNT = int(os.environ.get("SEEDS", "8"))
 
 FOUND_BY = {
     "2 no lease check": 5,
-    "3 no promise": 56,
-    "4 no seal and no carry-over": 299,
+    "3 no promise": 19,
+    "4 no seal and no carry-over": 6058,
     "5 no freeze": 48,
-    "6 no drain barrier": 6,
+    "6 no drain barrier": 3,
     "8 forgotten fsync": 49,
     "9 incarnation reset": 3,
-    "14 gate before batching": 23,
+    "14 gate before batching": 20,
     "half of the voters without proof": 22,
     "listener closed before the turns ended": 9,
 }
-"""A seed whose story finds the mistake; the first from 0 on."""
+"""A seed whose story finds the mistake."""
 
 ROOT = Path(__file__).resolve().parents[2]
 

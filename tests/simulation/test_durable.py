@@ -10,12 +10,12 @@ from tests.simulation.planted_stores import PLANTED
 from tests.simulation.stories import durable
 
 FOUND_BY = {
-    "no_version_check": 8,
+    "no_version_check": 4,
     "claim_without_fence": 0,
-    "acknowledged_before_commit": 9,
+    "acknowledged_before_commit": 4,
     "refused_is_done": 9,
     "forgotten_keys": 48,
-    "repeated_as_another": 8,
+    "repeated_as_another": 9,
 }
 """By planted mistake: a seed whose story finds it."""
 

@@ -162,6 +162,12 @@ def test_a_single_node_founds_a_lineage_and_serves() -> None:
     assert bench.core.is_serving(bench.now)
 
 
+def test_a_founder_tells_the_nodes_that_it_knows_at_once() -> None:
+    bench = Bench(founding=Founding(has_discovery=False))
+    bench.believe(claim(B), claim(C))
+    assert [address for address, message in bench.told(0.001) if isinstance(message, Meet)] == ["b:1", "c:1"]
+
+
 def test_a_new_node_greets_applies_and_joins() -> None:
     bench = Bench()
     bench.believe(claim(B), claim(C, Status.DEAD))
