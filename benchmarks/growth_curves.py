@@ -501,8 +501,8 @@ async def keyed_calls(size: int, measure: Measure) -> None:
 
         work, calls = submit(desk.work), ask(size)
         with mock.patch.object(idempotency, "REMEMBERED_MAX", size):
-            async with measure(SAMPLES):
-                calls += ask(SAMPLES)
+            async with measure(size // 2):
+                calls += ask(size // 2)
         work.cancel()
         await asyncio.gather(*calls)
 
