@@ -75,7 +75,7 @@ class Parcel:
     @property
     def size(self) -> int:
         """The size in bytes, including out-of-band buffers."""
-        return len(self.frame) + sum(buffer.nbytes for buffer in self.buffers or ())
+        return size_of(self.frame, self.buffers)
 
     @property
     def is_large(self) -> bool:
@@ -170,6 +170,11 @@ class StreamCall(Call):
     def reader(self) -> Reader | None:
         """Return the stream's consumer, unless it was garbage-collected."""
         return self.stream()
+
+
+def size_of(frame: bytes, buffers: list[memoryview] | None) -> int:
+    """Return the bytes of a packed frame and its out-of-band buffers."""
+    return len(frame) + sum(buffer.nbytes for buffer in buffers) if buffers else len(frame)
 
 
 def unencodable(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:

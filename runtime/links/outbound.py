@@ -24,7 +24,7 @@ from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY  # a module global is faster to look up, and each reply needs it
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
-from .calls import PLAIN, Parcel, unencodable
+from .calls import PLAIN, Parcel, size_of, unencodable
 
 if TYPE_CHECKING:
     from ..transport.connection import Connection
@@ -357,7 +357,7 @@ class Outbound:
             parts,
             sent,
             is_answer=route is None,
-            may_be_held=route is not None and may_be_held,
+            may_be_held=may_be_held,
             effect=effect,
         )
 
@@ -417,7 +417,7 @@ class Outbound:
         if self.connection is None:
             self._keep_answer(number, frame, buffers)
         elif buffers or len(frame) >= wire.PIECE_BYTES:
-            size = len(frame) + sum(buffer.nbytes for buffer in buffers)
+            size = size_of(frame, buffers)
             if (error := self.too_large(size)) is not None:
                 raise error
             self._send_parts(frame, buffers, None, effect=Answer(number))
@@ -453,7 +453,7 @@ class Outbound:
             if self.incarnation not in (0, incarnation):  # a later incarnation may reuse call numbers
                 continue
             frame = self.readable(packed)
-            size = len(frame) + sum(buffer.nbytes for buffer in buffers)
+            size = size_of(frame, buffers)
             if size >= wire.PIECE_BYTES and (error := self.too_large(size)) is not None:
                 self.incoming.host.break_stream(self, number)
                 self.fail(number, unencodable(None, None, self.node_id, error))
@@ -478,7 +478,7 @@ class Outbound:
             frame, buffers = self.pack_parts([wire.ITEM, number, value])
         except CodecError as refused:
             raise self._explain(value, refused) from None
-        size = len(frame) + sum(buffer.nbytes for buffer in buffers)
+        size = size_of(frame, buffers)
         if size >= wire.PIECE_BYTES and self.is_up and (error := self.too_large(size)) is not None:
             raise error  # the peer would close the connection, failing all its pending calls
         self._send_next(number, frame, buffers)
