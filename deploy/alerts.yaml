@@ -1,4 +1,4 @@
-# Prometheus alerting rules for ringcast. Add this file to `rule_files`; docs/metrics.md describes the metrics.
+# Prometheus alerting rules for ringcast. Add this file to `rule_files`; docs/operations/metrics.md describes the metrics.
 groups:
   - name: ringcast
     rules:

@@ -1,4 +1,4 @@
-# Three nodes that host the actors of the module `shop`. Create shop.secret and .env first: see docs/deploy.md.
+# Three nodes that host the actors of the module `shop`. Create shop.secret and .env first: see docs/operations/deploy.md.
 name: shop
 
 services:

@@ -40,7 +40,7 @@ def collect(source: Path) -> None:
     copy_with_links(ROOT / "README.md", source)
     parts = defaultdict[str, list[str]](list, {"Start": ["README", "docs/README"]})
     for part, row in re.findall(r"^\| (\w+) \|(.*)", (ROOT / "docs/README.md").read_text("utf-8"), re.MULTILINE):
-        parts[part] += [f"docs/{name}" for name in re.findall(r"\((\w+)\.md\)", row)]
+        parts[part] += [f"docs/{name}" for name in re.findall(r"\(([\w/-]+)\.md\)", row)]
     guides = {name: (source / f"{name}.md").read_text("utf-8") for names in parts.values() for name in names}
 
     (source / "reference").mkdir()

@@ -42,7 +42,7 @@ def pages(guides: dict[str, str]) -> dict[str, str]:
     found["Metrics"] = _table(("Metric", "Meaning"), ((f"``ringcast_{name}``", METRICS[name]) for name in METRICS))
     found["Log events"] = (
         "Events whose text is composed at run time, such as warnings about a store's settings, are not listed. "
-        "For the audit log, see :doc:`/docs/observe`.\n\n"
+        "For the audit log, see :doc:`/docs/operations/observe`.\n\n"
     ) + _table(("Event", "Level", "Fields"), sorted(set(_log_events())))
     return dict(sorted(found.items()))
 

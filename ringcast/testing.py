@@ -16,7 +16,7 @@ failure is reproducible from its seed. With the bundled pytest plugin, ``pytest 
 test a hundred times with different timings.
 
 Tests can use asyncio, and also `time`, `datetime` and `random` in modules that define actors. Real sockets, other
-programs' files and real threads are not simulated. See docs/testing.md.
+programs' files and real threads are not simulated. See docs/guides/testing.md.
 """
 
 from __future__ import annotations

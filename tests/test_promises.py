@@ -1,7 +1,7 @@
 """Each promise of the security page names the tests that check it.
 
-`tests/promises/security.txt` lists the sentences of docs/security.md. Indented below each sentence are its tests, as
-pytest ids without `tests/`, or a dash and the reason why the sentence is no promise:
+`tests/promises/security.txt` lists the sentences of docs/operations/security.md. Indented below each sentence are its
+tests, as pytest ids without `tests/`, or a dash and the reason why the sentence is no promise:
 
     Whoever holds the secret is a member.
       unit/security/test_trust.py::test_nodes_with_the_same_secret_authenticate_each_other
@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).resolve().parent
-PAGES = {"security": TESTS.parent / "docs" / "security.md"}
+PAGES = {"security": TESTS.parent / "docs/operations/security.md"}
 
 
 def sentences_of(page: str) -> list[str]:

@@ -17,7 +17,7 @@ must come from one clock that keeps counting while the machine is suspended.
 
 References:
     Lamport. "Paxos Made Simple". 2001.
-    docs/agreement.md, "Views" and "Joining and merging".
+    docs/internals/agreement.md, "Views" and "Joining and merging".
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ that sends resets for a live node, a port mapping removed from a running contain
 the node's own.
 
 References:
-    docs/agreement.md, "Proof of death".
+    docs/internals/agreement.md, "Proof of death".
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ cluster that starts during a network partition does not found a lineage on both 
 Safety does not depend on these rules: two lineages may be founded and merge later. The rules only make that rare.
 
 References:
-    docs/agreement.md, "Joining and merging".
+    docs/internals/agreement.md, "Joining and merging".
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ earlier lease.
 
 References:
     Gray, Cheriton. "Leases". SOSP 1989, section 3.1 (clocks).
-    docs/agreement.md, "Leases".
+    docs/internals/agreement.md, "Leases".
 """
 
 from __future__ import annotations

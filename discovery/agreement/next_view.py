@@ -11,7 +11,7 @@ death, and the members that this voter has frozen. Three rules apply:
   admitted.
 
 References:
-    docs/agreement.md, "Views".
+    docs/internals/agreement.md, "Views".
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A node proposes only if the voters that it can reach form a quorum. An isolated 
 does not disrupt the majority when it reconnects.
 
 References:
-    docs/agreement.md, "Views".
+    docs/internals/agreement.md, "Views".
 """
 
 from __future__ import annotations

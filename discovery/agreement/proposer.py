@@ -11,7 +11,7 @@ older than the proof that makes it count.
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2.2 (the proposer).
-    docs/agreement.md, "Views".
+    docs/internals/agreement.md, "Views".
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ A lease always needs more than half of the voters, so its majority intersects bo
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2 (why any two quorums must intersect).
-    docs/agreement.md, "Views".
+    docs/internals/agreement.md, "Views".
 """
 
 from __future__ import annotations

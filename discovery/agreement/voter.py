@@ -15,7 +15,7 @@ Lease promises are not stored on disk, so a restarted voter accepts nothing for 
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2.2 (the acceptor).
-    docs/agreement.md, "Leases".
+    docs/internals/agreement.md, "Leases".
 """
 
 from __future__ import annotations

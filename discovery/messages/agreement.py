@@ -5,7 +5,7 @@ with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and
 view being decided. Elsewhere it is the number of the sender's current view.
 
 References:
-    docs/agreement.md, "Views" and "Joining and merging".
+    docs/internals/agreement.md, "Views" and "Joining and merging".
 """
 
 from __future__ import annotations

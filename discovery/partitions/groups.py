@@ -14,7 +14,7 @@ Ringcast's own classes appear in no record either. They form two groups, of the 
 With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
 
 References:
-    docs/agreement.md, "Hand-off".
+    docs/internals/agreement.md, "Hand-off".
 """
 
 from __future__ import annotations

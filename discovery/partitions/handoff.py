@@ -15,7 +15,7 @@ in a later view.
 The runtime drains the activations, and separately checks the lease before each turn and each effect.
 
 References:
-    docs/agreement.md, "Hand-off".
+    docs/internals/agreement.md, "Hand-off".
 """
 
 from __future__ import annotations

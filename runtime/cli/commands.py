@@ -4,7 +4,7 @@ Exit codes: 0 for success, 1 if the cluster is unhealthy or unreachable, 2 for a
 is one JSON document on stdout. Errors go to stderr.
 
 References:
-    docs/cli.md: the fields of the JSON documents.
+    docs/reference/cli.md: the fields of the JSON documents.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ def gateway(
 ) -> GatewayApp:
     """Return an ASGI app that serves the exposed handlers of `classes` as ``POST /Class/key/method``.
 
-    It needs ``pip install 'ringcast[gateway]'``. See docs/gateway.md::
+    It needs ``pip install 'ringcast[gateway]'``. See docs/guides/gateway.md::
 
         app = FastAPI(lifespan=node.lifespan)
         app.mount("/actors", gateway(node, [Cart, Price], authenticate=user_of))

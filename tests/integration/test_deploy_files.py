@@ -49,5 +49,5 @@ def test_systemd_finds_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["Containerfile", "kubernetes.yaml", "compose.yaml", "ringcast@.service"])
 def test_variables_exist(name: str) -> None:
-    known = re.findall(r"RINGCAST_\w+", (DEPLOY.parent / "docs" / "configuration.md").read_text())
+    known = re.findall(r"RINGCAST_\w+", (DEPLOY.parent / "docs/reference/configuration.md").read_text())
     assert set(re.findall(r"RINGCAST_\w+", (DEPLOY / name).read_text())) <= set(known)

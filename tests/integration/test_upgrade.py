@@ -1,4 +1,4 @@
-"""Checks the claims of docs/upgrade.md about upgrading ringcast and an application."""
+"""Checks the claims of docs/operations/upgrade.md about upgrading ringcast and an application."""
 
 import subprocess
 import sys

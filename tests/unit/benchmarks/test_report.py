@@ -8,7 +8,7 @@ from benchmarks.workloads import Measurement
 
 BY_NAME = {work.name: work for work in WORKS}
 DOCS = Path(__file__).resolve().parents[3] / "docs"
-MESSAGES = (DOCS / "benchmarks.md").read_text().split("## Messages")[1].split("\n## ")[0]
+MESSAGES = (DOCS / "reference/benchmarks.md").read_text().split("## Messages")[1].split("\n## ")[0]
 
 
 def mixed() -> Row:

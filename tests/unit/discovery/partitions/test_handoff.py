@@ -204,7 +204,7 @@ def test_every_state_has_its_rule() -> None:
 
 
 def test_the_page_shows_the_same_table() -> None:
-    page = (Path(__file__).resolve().parents[4] / "docs" / "agreement.md").read_text()
+    page = (Path(__file__).resolve().parents[4] / "docs/internals/agreement.md").read_text()
     rows = re.findall(r"^\| ([A-Z]+) \| ([A-Z]+) \| ([A-Z]+) \|$", page, re.MULTILINE)
     assert {(Place[row[0]], True): Place[row[1]] for row in rows} | {
         (Place[row[0]], False): Place[row[2]] for row in rows

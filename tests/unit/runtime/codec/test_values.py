@@ -1,4 +1,4 @@
-"""The table in docs/values.md, and the reasons and paths of refusals."""
+"""The table in docs/guides/values.md, and the reasons and paths of refusals."""
 
 import asyncio
 import collections
@@ -99,7 +99,9 @@ class Unloadable:
 
 
 def examples() -> list[tuple[str, bool, str]]:
-    rows = re.findall(r"^\| .* \| (`.*`) \| (\w+) \| (\w+) \|$", (ROOT / "docs/values.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| .* \| (`.*`) \| (\w+) \| (\w+) \|$", (ROOT / "docs/guides/values.md").read_text(), re.MULTILINE
+    )
     assert len(rows) > 10
     return [
         (example, has_pickle, outcome)

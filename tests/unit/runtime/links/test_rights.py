@@ -1,4 +1,4 @@
-"""The rights that docs/security.md describes, including those of handlers and of peers without TLS."""
+"""The rights that docs/operations/security.md describes, including those of handlers and of peers without TLS."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def check_generated_client(document: object, url: str, folder: Path) -> None:
 
 
 def test_the_tutorials_test_passes_against_a_gateway_alone(tmp_path: Path) -> None:
-    for block in blocks(DOCS / "tutorial.md"):
+    for block in blocks(DOCS / "guides/tutorial.md"):
         if block.language == "python":
             Session(tmp_path).save(block)
     errors = ["--error=auctions:UnknownAuction=404", "--error=auctions:Refused=409"]
