@@ -20,6 +20,9 @@ from ringcast.security import secret
 settings.register_profile("ringcast", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ringcast")
 
+_SLOW_TEST_LIMIT = 1200
+"""Seconds. Generous, because CI runs some slow tests at idle priority."""
+
 _IS_WORKER = "PYTEST_XDIST_WORKER" in os.environ
 """Whether this is one of several processes that run tests."""
 
@@ -59,12 +62,15 @@ def _stay_frozen() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests marked `alone` last, when they block few others."""
+    """Give slow tests their longer time limit, and run those marked `alone` last, when they block few others."""
+    for item in items:
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(_SLOW_TEST_LIMIT))
     if _IS_WORKER:
         items.sort(key=_runs_alone)
 
 
-@pytest.hookimpl(wrapper=True)
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # the wait does not count towards the time limit
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Hold a lock across workers during each test: exclusive for a test marked `alone`, otherwise shared."""
     if not _IS_WORKER:
