@@ -142,9 +142,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
                 returns True to allow the message, and False or a reason to refuse it; see `Authorize`.
             store: Where durable actors keep their state: ``memory:``, ``sqlite:///path``, ``postgresql://…``,
                 ``redis://…`` (weaker guarantees; see docs/guides/state.md), a `Store`, or a function that creates one
-                when
-                first needed. All nodes of a cluster must use the same store. On the loopback, the default is a SQLite
-                file per user and cluster name. Other nodes have no default, and need a store to run durable actors.
+                when first needed. All nodes of a cluster must use the same store. On the loopback, the default is a
+                SQLite file per user and cluster name. Other nodes have no default, and need a store to run durable
+                actors.
             data_dir: A directory, used by this node alone, that stores its id and its votes. With it, a restarted node
                 keeps its vote on views. Without it, each start is a new node.
             expect: The initial number of nodes. The cluster forms once more than half of them are present. By default,
