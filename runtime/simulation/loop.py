@@ -52,6 +52,7 @@ class VirtualLoop(RefusingLoop):
         self._clock = process.machine.clock
         self._is_closed = False
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
+        self._task_factory: Callable[..., Any] | None = None
 
     def __repr__(self) -> str:
         """Show the loop's name."""
@@ -169,16 +170,31 @@ class VirtualLoop(RefusingLoop):
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, Any], **options: Any
     ) -> asyncio.Task[Any]:
-        """Create an `asyncio.Task` with these options; a dead loop returns a cancelled future instead."""
+        """Create a task, by the task factory if one is set; a dead loop returns a cancelled future instead."""
         if self.is_dead:
             coro.close()
             never: asyncio.Future[Any] = asyncio.Future(loop=self)
             never.cancel()
             return cast("asyncio.Task[Any]", never)
-        return asyncio.Task(coro, loop=self, **options)
+        if self._task_factory is None:
+            return asyncio.Task(coro, loop=self, **options)
+        # Like the loops of Python 3.11 and 3.12, which every factory must suit: it gets no name, and no empty option.
+        name = options.pop("name", None)
+        given = {option: value for option, value in options.items() if value is not None}
+        task: asyncio.Task[Any] = self._task_factory(self, coro, **given)
+        if name is not None:
+            task.set_name(name)
+        return task
 
-    def get_task_factory(self) -> None:
-        """Return None: task factories are not simulated."""
+    def set_task_factory(self, factory: Callable[..., Any] | None) -> None:
+        """Have `create_task` call ``factory(loop, coro, **options)``; None restores plain tasks."""
+        if factory is not None and not callable(factory):
+            raise TypeError("task factory must be a callable or None")
+        self._task_factory = factory
+
+    def get_task_factory(self) -> Callable[..., Any] | None:
+        """Return the task factory, or None if tasks are plain."""
+        return self._task_factory
 
     def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         """Run `func` as an ordinary callback, because the simulation uses no real threads."""

@@ -21,7 +21,6 @@ class RefusingLoop(asyncio.AbstractEventLoop):
     run_until_complete = _refused("run_until_complete")
     stop = _refused("stop")
     set_default_executor = _refused("set_default_executor")
-    set_task_factory = _refused("set_task_factory")
     set_debug = _refused("set_debug")
     getnameinfo = _refused("getnameinfo")
     create_server = _refused("create_server")

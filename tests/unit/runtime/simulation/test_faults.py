@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import socket
 import time
+from typing import Any
 
 import pytest
 
@@ -324,3 +326,24 @@ def test_one_simulation_at_a_time_and_each_ends() -> None:
 
     with pytest.raises(Stalled):
         Simulation(1).run(story)
+
+
+def test_a_loop_takes_a_task_factory() -> None:
+    made: list[list[str]] = []
+
+    def factory(loop: asyncio.AbstractEventLoop, coro: Any, /, **options: Any) -> asyncio.Task[Any]:
+        made.append(sorted(options))
+        return asyncio.Task(coro, loop=loop, **options)
+
+    async def story(sim: Simulation) -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(factory)
+        assert loop.get_task_factory() is factory
+        named = asyncio.create_task(asyncio.sleep(1), name="nap")
+        assert named.get_name() == "nap"
+        await asyncio.gather(named, asyncio.create_task(asyncio.sleep(1), context=contextvars.Context()))
+        loop.set_task_factory(None)
+        await asyncio.create_task(asyncio.sleep(1))
+
+    Simulation(1).run(story)
+    assert made == [[], ["context"]]
