@@ -15,6 +15,7 @@ References:
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import field
 from typing import TypeAlias
@@ -37,6 +38,7 @@ __all__ = [
     "MemberSuspected",
     "View",
     "ViewChanged",
+    "provider_feature",
     "store_of",
 ]
 
@@ -110,6 +112,11 @@ class Member:
     def seniority(self) -> tuple[int, str]:
         """The sort key of members: the lowest is the most senior."""
         return self.incarnation, self.id
+
+
+def provider_feature(dependency: str) -> str:
+    """Return the name of the feature by which a member announces that it provides a dependency."""
+    return "provides:" + hashlib.sha256(dependency.encode()).hexdigest()[:16]
 
 
 def store_of(members: Iterable[Member]) -> str:
