@@ -126,7 +126,8 @@ def _built_in_hosts(members: list[Member]) -> dict[str, tuple[str, ...]]:
 
 def _takes(member: Member, wanted: Wanted) -> bool:
     """Return whether a member accepts classes by value and has the required labels."""
-    return member.hosts_by_value and all(member.labels.get(name) == value for name, value in wanted)
+    labels = dict(member.wire_labels) if wanted else {}  # with its features, which say what it provides
+    return member.hosts_by_value and all(labels.get(name) == value for name, value in wanted)
 
 
 def _ignore() -> None:

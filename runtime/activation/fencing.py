@@ -59,11 +59,10 @@ def _fence(cell: Cell, tasks: Container[Cell]) -> int:
     if cell.current is not None:
         running.append(cell.current)
     cost = UPDATE * (1 + len(running) + cell.waiting)
-    cell.retiring = FENCED
+    why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
     for envelope in running:
-        if (sink := envelope[3]) is not None:
-            why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
-            sink.fail(envelope[4], host.lost(cell, envelope, why))
+        host.cut_short(cell, envelope, why)
+    cell.retiring = FENCED
     host.lifecycle.abandon_children(cell)
     cell.cancel_timers()
     host.remove(cell, FENCED)

@@ -684,6 +684,16 @@ class Host:
         """Count a told message that was not handled."""
         self.dead.add(cell.name, envelope[0].name, reason)
 
+    def cut_short(self, cell: Cell, envelope: Envelope, why: str) -> None:
+        """Report that the runtime has cancelled a running call: to its caller, or as a dead letter for a tell."""
+        if cell.retiring == FENCED:
+            return  # `fence_activations` has reported it
+        if (sink := envelope[3]) is not None:
+            sink.fail(envelope[4], self.lost(cell, envelope, why))
+        elif envelope[0] is not cell.kind.hooks["on_start"]:
+            limit = "; a move waits for a handler with @handler(timeout=…)" if cell.retiring == "moved" else ""
+            self.dead_letter(cell, envelope, f"it had begun, and {why}{limit}")
+
     def lost(self, cell: Cell, envelope: Envelope, why: str) -> CallError:
         """Return the error for a caller whose running turn was aborted."""
         return Unreachable(

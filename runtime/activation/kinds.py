@@ -8,7 +8,7 @@ that host its class and match its placement. Classes with the same hosts share a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -20,10 +20,11 @@ from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob
 from ...actors.placement import Labels
 from ...actors.props import require_concrete, unsubscripted
+from ...actors.provided import lack, needs_of
 from ...actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
 from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_ENDPOINT
-from ...discovery.member import Member, View
+from ...discovery.member import FEATURE, Member, View, provider_feature
 from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
 from .pages import Pages
@@ -51,6 +52,7 @@ class Kind:
         "ended_turns",
         "failures",
         "group",
+        "handler_errors",
         "hooks",
         "is_alone",
         "is_bulk_counted",
@@ -81,6 +83,8 @@ class Kind:
         """Whether one count on every partition covers all activations of the class; see `ownership`."""
         self.ended_turns = self.failures = 0
         """The turns of its ended activations, not counting their starts, and how often its actors have failed."""
+        self.handler_errors = 0
+        """The number of turns whose handler raised."""
         self.call_errors: dict[str, int] = {}
         self._know(name, actor)
 
@@ -150,6 +154,8 @@ class Kinds:
         """Imports one of ringcast's own classes by name; set by the node."""
         self.pool_ref: Callable[[Any, str | None], ActorRef] | None = None
         """Creates the ref of a pool from its key and node; set by the node."""
+        self.provided: Mapping[str, object] = {}
+        """The values of this node's providers, by the names of their types; set by the node."""
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._keyed: dict[type[Any], tuple[type[ActorRef], str]] = {}
         """The ref class and the name of each class that `ref` has validated."""
@@ -312,6 +318,7 @@ class Kinds:
                 return None
             if isinstance(actor.options.placement, Labels):
                 wanted = actor.options.placement.wanted
+            wanted += tuple((FEATURE + provider_feature(need), "") for need in needs_of(actor.cls))
         return self.groups.learn(wanted)
 
     def owner(self, kind: Kind, key: Any, node: str | None) -> str:
@@ -344,9 +351,11 @@ class Kinds:
                     certainty=NOT_SENT,
                     actor=display(kind.name, key),
                 )
+            advice = (kind.is_here and lack(needs_of(kind.actor.cls), self.provided)) or (
+                "import its module on a node (`ringcast up MODULE`), and check Node(hosts=…) and the labels"
+            )
             raise Unreachable(
-                f"no member of the cluster hosts {kind.name}, so {display(kind.name, key)} cannot run: import its "
-                f"module on a node (`ringcast up MODULE`), and check Node(hosts=…) and the labels",
+                f"no member of the cluster hosts {kind.name}, so {display(kind.name, key)} cannot run: {advice}",
                 certainty=NOT_SENT,
                 actor=display(kind.name, key),
             )
