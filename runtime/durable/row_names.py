@@ -11,6 +11,8 @@ import json
 from typing import Any
 from uuid import UUID
 
+from ...actors.keys import plain_key
+
 __all__ = ["actor_of_row", "reply_key", "row_id", "row_prefix", "tuple_key"]
 
 ROW_BYTES_MAX = 1500
@@ -28,7 +30,7 @@ def row_id(class_name: str, key: Any) -> str:
         class_name: The class name used in rows.
         key: A key that `check_key` accepts, or the key of a spawned actor.
     """
-    parts = [class_name, _plain(key)]
+    parts = [class_name, _plain(plain_key(key))]
     text = f"[{_encode(class_name)},{key if type(key) is int else _encode(parts[1])}]"  # a list is much slower
     try:
         if len(text.encode()) <= ROW_BYTES_MAX:

@@ -1,0 +1,183 @@
+"""`stored_list` and `stored_dict`: collections of a durable actor that stay in the store and are read on demand."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any, Generic, NoReturn, Self, TypeVar, cast, overload
+
+from .actor import Actor
+
+__all__ = ["Stored", "StoredDict", "StoredList", "declared_in", "stored_dict", "stored_list"]
+
+C = TypeVar("C")
+K = TypeVar("K")
+R = TypeVar("R")
+V = TypeVar("V")
+
+Migrate = Callable[[Any, int], Any]
+
+
+class StoredList(ABC, Generic[V]):
+    """A list that is saved and rolled back with a durable actor's state; see `stored_list`.
+
+    Positions count as in a Python list: 0 is the oldest item that is kept, and -1 the newest.
+    """
+
+    @abstractmethod
+    async def append(self, value: V) -> None:
+        """Add a copy of `value` at the end."""
+
+    @abstractmethod
+    async def extend(self, values: Iterable[V]) -> None:
+        """Add copies of all `values` at the end, or none if one of them cannot be stored."""
+
+    @abstractmethod
+    async def get(self, index: int) -> V:
+        """Return the item at a position, or raise `IndexError`."""
+
+    @abstractmethod
+    async def last(self, n: int) -> list[V]:
+        """Return the newest `n` items, or all if there are fewer, oldest first."""
+
+    @abstractmethod
+    def items(self, start: int = 0) -> AsyncIterator[V]:
+        """Iterate over the items from a position on. Items that are added meanwhile are left out."""
+
+    @abstractmethod
+    async def count(self) -> int:
+        """Return the number of items."""
+
+    @abstractmethod
+    async def trim(self, keep: int) -> None:
+        """Remove all but the newest `keep` items."""
+
+    @abstractmethod
+    async def clear(self) -> None:
+        """Remove all items."""
+
+
+class StoredDict(ABC, Generic[K, V]):
+    """A dict that is saved and rolled back with a durable actor's state; see `stored_dict`."""
+
+    @overload
+    async def get(self, key: K) -> V | None: ...
+    @overload
+    async def get(self, key: K, default: R) -> V | R: ...
+    @abstractmethod
+    async def get(self, key: K, default: Any = None) -> Any:
+        """Return the value of `key`, or `default` if it has none."""
+
+    @abstractmethod
+    async def set(self, key: K, value: V) -> None:
+        """Store a copy of `value` under `key`."""
+
+    @overload
+    async def pop(self, key: K) -> V | None: ...
+    @overload
+    async def pop(self, key: K, default: R) -> V | R: ...
+    @abstractmethod
+    async def pop(self, key: K, default: Any = None) -> Any:
+        """Remove `key` and return its value, or `default` if it has none."""
+
+    @abstractmethod
+    def items(self, after: K | None = None) -> AsyncIterator[tuple[K, V]]:
+        """Iterate over the keys and values in key order, from the first key that is greater than `after`."""
+
+    @abstractmethod
+    async def count(self) -> int:
+        """Return the number of keys."""
+
+    @abstractmethod
+    async def clear(self) -> None:
+        """Remove all keys."""
+
+
+class Stored(Generic[C]):
+    """The declaration of a collection in a class body. On an actor, the attribute is the collection itself.
+
+    Attributes:
+        name: The name under which it is stored.
+        key: The type of a dict's keys; None for a list.
+        of: The type of the values.
+        schema: The version of the values.
+        migrate: Converts a value of an older version.
+    """
+
+    def __init__(self, key: Any, of: Any, name: str | None, schema: int, migrate: Migrate | None) -> None:
+        """Check the options."""
+        if name is not None and not (isinstance(name, str) and 0 < len(name) <= 200):
+            raise TypeError(f"name={name!r:.100}: it takes a string of 1 to 200 characters")
+        if type(schema) is not int or not 0 < schema < 1 << 31:
+            raise TypeError(f"schema={schema!r:.100}: it takes a whole number, at least 1")
+        if migrate is not None and not callable(migrate):
+            raise TypeError(f"migrate={migrate!r:.100}: it takes a function of the old value and its schema")
+        if isinstance(of, str) or isinstance(key, str):
+            raise TypeError("a stored collection takes types, such as stored_list(Message); give its name with name=")
+        self.name, self.key, self.of, self.schema, self.migrate = name or "", key, of, schema, migrate
+
+    def __set_name__(self, owner: type, attribute: str) -> None:
+        """Take the attribute's name, unless ``name=`` was given."""
+        if issubclass(owner, Actor) and not owner.__is_durable__:
+            raise TypeError(
+                f"{owner.__qualname__}.{attribute} is saved with a state: make {owner.__qualname__} a DurableActor[…]"
+            )
+        self.name = self.name or attribute
+
+    @overload
+    def __get__(self, actor: None, owner: type, /) -> Self: ...
+    @overload
+    def __get__(self, actor: Actor, owner: type, /) -> C: ...
+    def __get__(self, actor: Actor | None, owner: type, /) -> Any:
+        """Return the collection of a running actor."""
+        return self if actor is None else cast("Any", actor.context._provider).collection(self)
+
+    def __set__(self, actor: Actor, value: NoReturn, /) -> NoReturn:
+        """Raise `AttributeError`: the collection changes only through its methods."""
+        raise AttributeError(
+            f"{type(actor).__qualname__}.{self.name} is stored, and cannot be assigned: await its methods, such as "
+            f"clear()"
+        )
+
+
+def stored_list(
+    of: type[V], *, name: str | None = None, schema: int = 1, migrate: Migrate | None = None
+) -> Stored[StoredList[V]]:
+    """Declare a list in the body of a `DurableActor`: ``history = stored_list(Message)``.
+
+    It commits and rolls back with ``self.state``, but a turn reads and writes only the items that it uses. So the cost
+    of a turn does not depend on the length. A turn reads its own changes; other code reads what is committed.
+
+    Args:
+        of: The type of the items.
+        name: The name in the store; by default the attribute's. Give the old name when you rename the attribute.
+        schema: The version of the items' type.
+        migrate: Called with an item of an older schema (a record as a dict of its fields) and that schema, each time
+            such an item is read. Returns the new item, or its fields.
+    """
+    return Stored(None, of, name, schema, migrate)
+
+
+def stored_dict(
+    key: type[K], of: type[V], *, name: str | None = None, schema: int = 1, migrate: Migrate | None = None
+) -> Stored[StoredDict[K, V]]:
+    """Declare a dict in the body of a `DurableActor`: ``prices = stored_dict(str, Price)``.
+
+    Keys are strings, integers, bytes, UUIDs, enum members, or tuples of these. See `stored_list` for the rest.
+    """
+    return Stored(key, of, name, schema, migrate)
+
+
+def declared_in(cls: type) -> dict[str, Stored[Any]]:
+    """Return the collections of a class, by their names in the store.
+
+    Raises:
+        TypeError: If two have the same name.
+    """
+    found: dict[str, Stored[Any]] = {}
+    for value in {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}.values():
+        if type(value) is Stored:
+            declared: Stored[Any] = value
+            if found.setdefault(declared.name, declared) is not declared:
+                raise TypeError(f"class {cls.__qualname__} has two stored collections named {declared.name!r}")
+    return found
