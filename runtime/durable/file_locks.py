@@ -161,10 +161,11 @@ def _opened(path: Path, file: Path) -> _SlotFile:
 
 
 class Slot:
-    """The slot of one node."""
+    """The slot of one node. `stranger` is a node of another cluster that was using the same rows, if any."""
 
-    def __init__(self, file: Path, number: int) -> None:
+    def __init__(self, file: Path, number: int, stranger: StoreUser | None) -> None:
         """Refer to an occupied slot; see `take_slot`."""
+        self.stranger = stranger
         self._file = file
         self._number = number
         self._process = os.getpid()
@@ -195,17 +196,18 @@ def take_slot(file: Path, user: StoreUser, is_alive: Callable[[], bool]) -> Slot
         is_alive: Returns whether the node still runs, for other nodes of the same process.
 
     Raises:
-        InUseError: If other nodes use rows of the same class, and this node can join none of them.
+        InUseError: If other nodes use rows of the same class, and this node may use them beside none.
         OSError: If locking is not possible.
     """
     file = Path(os.path.realpath(file))  # the working directory may change before the slot is released
     with _locked(file) as table:
         slots = table.slots()
         there = [other for _, other in slots if other is not None and other.actor in ("", user.actor)]
-        if not there or any(user.may_join(other) for other in there):
+        stranger = None if not there or any(map(user.may_join, there)) else there[0]
+        if stranger is None or all(map(user.may_share, there)):
             number = next((number for number, other in slots if other is None), len(slots) + 1)
             table.occupy(number, user, is_alive)
-            return Slot(file, number)
+            return Slot(file, number, stranger)
     raise InUseError(there[0])
 
 

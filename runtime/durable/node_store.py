@@ -13,10 +13,12 @@ import contextlib
 import functools
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
@@ -24,6 +26,7 @@ from ...actors.actor import ActorType, actor_type, imported_type, imported_types
 from ...actors.durable import DurableActor
 from ...actors.props import unsubscripted
 from ...actors.ref import is_spawned
+from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import UPDATE, Job, run_to_end
 from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items, with_listing
 from .alarms import Alarms
@@ -139,8 +142,7 @@ class NodeStore:
                 await self._open_quietly()
             return
         end = monotonic() + self._start_patience
-        wait = _FIRST_WAIT
-        while True:
+        for wait in delays(_FIRST_WAIT, _LONGEST_WAIT):
             try:
                 await self._opened()
                 return
@@ -158,7 +160,6 @@ class NodeStore:
                     ) from error
                 self._log.warning("the store is not there yet", error=str(error))
             await asyncio.sleep(wait)
-            wait = min(wait * 2, _LONGEST_WAIT)
 
     def look(self, hosted: frozenset[str]) -> None:
         """Open the default store in the background, if a durable class is hosted: its actors may have reminders."""
@@ -202,7 +203,7 @@ class NodeStore:
             await store.close()
             raise
 
-    async def _use_rows(self, store: Store, name: str) -> None:
+    async def _use_rows(self, store: Store, name: str, *, is_exclusive: bool = False) -> None:
         """Register as a user of one class's rows.
 
         Raises:
@@ -215,7 +216,8 @@ class NodeStore:
 
         def user() -> StoreUser:
             members = frozenset(self._host.kinds.members)
-            return describe().for_rows_of(name, is_store_named=self._is_named, members=members)
+            described = describe().for_rows_of(name, is_store_named=self._is_named, members=members)
+            return replace(described, is_exclusive=is_exclusive)
 
         use = self._uses[name] = await begin_use(store, user)
         if use is not None:
@@ -252,15 +254,19 @@ class NodeStore:
         if self._made is not None:
             await self._made.close()
 
-    async def _store_for(self, name: str) -> Store:
+    async def register(self, name: str) -> None:
+        """Register as a user of the rows of shared objects that `name` stands for; see `_store_for` for errors."""
+        await self._store_for(name, is_exclusive=True)
+
+    async def _store_for(self, name: str | None, *, is_exclusive: bool = False) -> Store:
         """Open the store for a class's rows. Raise `StoreError` if it is not this cluster's, or another uses them."""
         store = self._made if self.store_id is not None and self._made is not None else await self._opened()
         if self._is_other and (of_cluster := self._host.kinds.view) is not None:
             raise StoreError(self._mismatch_message(of_cluster.store), certainty=NOT_SENT)
-        if self._user is not None and name not in self._uses:  # imported after the start
+        if self._user is not None and name is not None and name not in self._uses:  # imported after the start
             async with self._opening:
                 if name not in self._uses:
-                    await self._use_rows(store, name)
+                    await self._use_rows(store, name, is_exclusive=is_exclusive)
         return store
 
     async def keys(self, cls: type[Any]) -> AsyncIterator[Any]:
@@ -269,7 +275,8 @@ class NodeStore:
         if not actor.cls.__is_durable__:
             raise TypeError(f"keys({actor.cls.__qualname__}): only a DurableActor has stored keys")
         name, too_long = _row_name(actor), 0
-        async for page in with_listing(await self._store_for(name)).ids(row_prefix(name), PAGE):
+        store = await self._store_for(None if name.startswith(BUILT_IN) else name)
+        async for page in with_listing(store).ids(row_prefix(name), PAGE):
             for found in map(actor_of_row, page):
                 if found is None:
                     too_long += 1
@@ -280,7 +287,8 @@ class NodeStore:
 
     async def claim(self, actor: ActorType, row: str, lineage: str, view: int) -> Claimed | None:
         """Call `Store.claim`; see `_store_for` for further errors."""
-        store = await self._store_for(self._known(actor)[0])
+        name = self._known(actor)[0]
+        store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
         try:
             claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
         except StoreError as error:

@@ -73,10 +73,13 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
 
     try:
         if store.name.startswith(_FILE):
-            return FileUse(take_slot(Path(store.name.removeprefix(_FILE)), user(), is_alive), user)
+            slot = take_slot(Path(store.name.removeprefix(_FILE)), user(), is_alive)
+            _warn_of(slot.stranger, store)
+            return FileUse(slot, user)
         if store.name.startswith(_SERVERS):
             use = ServerUse(store, user, is_alive)
             await use.take()
+            _warn_of(use.stranger, store)
             return use
     except InUseError as error:
         taken = error
@@ -86,6 +89,17 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
     else:
         return None
     raise StoreError(f"{store.name} {user().refusal(taken.other)}", certainty=NOT_SENT) from taken
+
+
+def _warn_of(stranger: StoreUser | None, store: Store) -> None:
+    if stranger is not None:
+        get_logger("ringcast").warning(
+            "another cluster uses the rows of the same class: an actor that both use loses calls and gives stale reads",
+            store=store.name,
+            actor_class=stranger.actor,
+            other=f"node {stranger.node} of cluster {stranger.cluster!r} on {stranger.host}",
+            advice="give each cluster a store of its own, or set RINGCAST_STORE_SHARED=yes if their keys differ",
+        )
 
 
 def is_refusal(error: BaseException) -> bool:

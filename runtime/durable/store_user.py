@@ -8,7 +8,8 @@ node, such as a test on a production machine, from overwriting the service's dat
 Descriptions are kept per durable class, so services with no class in common may share a database.
 
 Other instances of the same service are also accepted, such as a worker, or a new container that starts before the old
-one ends. They need not form one cluster, and claims fence them.
+one ends. They need not form one cluster, and claims fence them. Unrelated nodes that have both named the store are
+accepted with a warning, since clusters may divide the keys of a class among them. They cannot divide a shared object.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ _ACTOR_CHARACTERS = 200
 _TAG_CHARACTERS = 12
 """Characters kept of each tag. A tag is public, and identifies the nodes of one secret and cluster."""
 
+_ONE_VIEW = "ringcast:Queue of ", "ringcast:Log of "
+"""Rows whose users must be in one view, because each takes back the items of nodes that it does not see."""
 
 _STARTED = uuid.uuid4().hex[:16]
 """A random id that, together with the pid, identifies this process across machines."""
@@ -67,6 +70,7 @@ class StoreUser:
         is_secret_named: Whether the secret was configured. A generated secret differs in each container.
         life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
         members: The ids in the node's current view. They are not stored.
+        is_exclusive: Whether the rows belong to shared objects, which only one cluster can use. It is not stored.
     """
 
     node: str
@@ -84,11 +88,12 @@ class StoreUser:
     is_secret_named: bool = True
     life: str = ""
     members: frozenset[str] = field(default=frozenset(), compare=False)
+    is_exclusive: bool = field(default=False, compare=False)
 
     def packed(self) -> bytes:
         """Encode the description as JSON."""
         fields = asdict(self)
-        del fields["members"]
+        del fields["members"], fields["is_exclusive"]
         return json.dumps(fields, ensure_ascii=False).encode("utf-8", "surrogatepass")
 
     @classmethod
@@ -96,7 +101,7 @@ class StoreUser:
         """Decode a description; return a placeholder if it is malformed or in an unknown format."""
         try:
             fields: dict[str, Any] = json.loads(data)
-            fields["tags"], fields["members"] = tuple(fields["tags"]), frozenset[str]()
+            fields |= {"tags": tuple(fields["tags"]), "members": frozenset[str](), "is_exclusive": False}
             return cls(**{name: fields[name] for name in cls.__slots__})
         except (ValueError, KeyError, TypeError):
             return cls("?", "?", (), NOBODY)
@@ -121,8 +126,14 @@ class StoreUser:
             return False
         return other.looks != NOBODY or self.looks == BY_NAME
 
+    def may_share(self, other: StoreUser) -> bool:
+        """Return whether this node may use the rows beside a node that it cannot join."""
+        return self.is_store_named and other.is_store_named and not self.is_exclusive
+
     def _is_like(self, other: StoreUser) -> bool:
         """Return whether the two may be nodes of one service, which need not find each other."""
+        if self.looks == NOBODY and self.actor.startswith(_ONE_VIEW):
+            return False
         if (self.cluster, self.looks, self.group) != (other.cluster, other.looks, other.group):
             return False
         if not set(self.tags) & set(other.tags) and (self.is_secret_named or other.is_secret_named):
@@ -141,11 +152,12 @@ class StoreUser:
             why = "this node has another secret, so it cannot join that cluster"
         where = f" (process {other.pid} on {other.host})" if other.pid else ""
         rows = f", which has rows of {self.actor}, too" if self.actor else ""
+        script = ". A script beside a running service can also use a Client: client.queue(…).put"
         return (
             f"is used by node {other.node} of cluster {other.cluster!r}{where}{rows}, and {why}. Give this one a store "
             'of its own: Node(store="memory:") for a test, or another path or database with RINGCAST_STORE. '
             "Or let it join: with the same cluster name and secret, and without discovery=[]. If clusters are to share "
-            "the store, give all their nodes RINGCAST_STORE_SHARED=yes"
+            f"the store, give all their nodes RINGCAST_STORE_SHARED=yes{script * self.actor.startswith(_ONE_VIEW)}"
         )
 
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable
 
 from ringcast.clock import monotonic
+from ringcast.delays import delays
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, StaleActivation, StoreError, VersionConflict
 
 from .interfaces import Outcome, Store, Write, Written
@@ -42,10 +43,9 @@ async def commit(store: Store, write: Write, patience: float, first: Awaitable[W
         )
     why = written.why
     end = monotonic() + patience
-    pause = _FIRST_PAUSE
+    pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
     while (left := end - monotonic()) > 0:
-        await asyncio.sleep(min(pause, left))
-        pause = min(pause * 2, _LONGEST_PAUSE)
+        await asyncio.sleep(min(next(pauses), left))
         try:
             written = await store.write(write)
         except StoreError as error:  # this attempt failed, but an earlier one may have committed

@@ -1,4 +1,4 @@
-"""A store in use is refused to nodes of other clusters; a killed node does not block it."""
+"""Nodes of another cluster may use a store that both have named; a killed node does not block it."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
-from ringcast import DurableActor, Node, Seeds, StoreError
+from ringcast import DurableActor, Node, Seeds
 from tests.integration.auction import Auction
 from tests.servers import postgresql_server, redis_server
 
@@ -65,14 +66,14 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         yield server.address
 
 
-async def test_a_non_member_is_refused_until_the_service_is_killed(store: str) -> None:
+async def test_a_named_store_is_shared_with_a_warning_until_the_service_is_killed(store: str) -> None:
     async with service(store, "auctions", NOWHERE) as running:
-        alone = Node(cluster="auctions", discovery=[], store=store)
-        with pytest.raises(StoreError, match=r"cluster 'auctions'.*discovery=\[\].*store=\"memory:\""):
-            await alone.start()
-        other = Node(cluster="others", discovery=[Seeds([NOWHERE])], store=store)
-        with pytest.raises(StoreError, match="this node is of cluster 'others'"):
-            await other.start()
+        with capture_logs() as logs:
+            async with Node(cluster="others", discovery=[Seeds([NOWHERE])], store=store) as other:
+                await other.ref(Auction, "vase").bid(5)
+        [warning] = [one for one in logs if one["event"].startswith("another cluster uses")]
+        assert warning["actor_class"] == "test.Auction"
+        assert "cluster 'auctions'" in warning["other"]
         async with (
             Node(cluster="notes", hosts=[__name__], discovery=[], store=store) as one,
             Node(cluster="other notes", hosts=[__name__], discovery=[], store=store) as two,
