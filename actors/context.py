@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
@@ -61,6 +61,11 @@ class Activation(Protocol):
     def log(self) -> Any: ...  # noqa: D102
     @property
     def caller(self) -> Identity | None: ...  # noqa: D102
+    @property
+    def provided(self) -> Mapping[str, object]: ...  # noqa: D102
+    @property
+    def message_id(self) -> str | None: ...  # noqa: D102
+    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None: ...  # noqa: D102
     def ref(self, cls: type[Any], key: Any) -> Any: ...  # noqa: D102
     def open(self, what: str, /, *args: Any, **options: Any) -> Any: ...  # noqa: D102
     async def spawn(self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None) -> Any: ...  # noqa: D102
@@ -210,8 +215,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         The subscription follows a spawned or durable actor through restarts and moves. For any other actor it ends with
         the activation. An actor with a subscription does not become idle. It is safe to subscribe twice.
 
-        On a kept topic, a message is delivered again, with backoff, until `method` returns. See `Topic.subscribe` for
-        the options. The buffer comes before the mailbox, and an overflow with ``when_full="end"`` fails the actor.
+        On a kept topic, a message is delivered again, with backoff, until `method` returns. Without a `cursor`, a
+        spawned or durable actor gets one of its own, which starts with the next message. See `Topic.subscribe` for the
+        options. The buffer comes before the mailbox, and an overflow with ``when_full="end"`` fails the actor.
 
         Raises:
             TypeError: If `method` is not a message of this actor.
@@ -239,6 +245,31 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         return self._activation.timer(
             0.0 if isinstance(seconds, Cron) else seconds, seconds, _without_kwargs(method, kwargs), args
         )
+
+    @property
+    def message_id(self) -> str | None:
+        """The id of the current message if a durable actor sent it with `send`, otherwise None.
+
+        It is the same each time that the message is delivered, so it serves as an idempotency key for other services.
+        """
+        return self._activation.message_id
+
+    async def send(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Save a message with a durable actor's turn, and deliver it afterwards: ``await context.send(ref.add, 1)``.
+
+        `method` is a message of a ref, `put` of a queue, or `publish` of a topic. The message survives crashes and
+        restarts. Messages to one target arrive in order. At a durable actor, a queue or a kept topic each takes effect
+        exactly once. At other actors and `background` handlers it runs at least once; see `message_id`. If the handler
+        keeps raising, the message is put aside until an operator retries or drops it.
+
+        Raises:
+            MailboxFull: If too many messages of this actor wait already.
+            CodecError: If an argument cannot be stored.
+            StoreError: If the arguments are too large.
+            RuntimeError: If called outside a turn or from a `read_only` handler.
+            TypeError: If the actor is not durable, or the arguments do not fit the handler.
+        """
+        await self._activation.send(method, args, kwargs)
 
     async def save(self) -> None:
         """Save a durable actor's state now, and release the tells, spawns and timers held back so far in this turn.

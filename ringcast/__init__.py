@@ -14,10 +14,12 @@ from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
 from .actors.pools import LeastBusy, RoundRobin
 from .actors.props import Props, props
+from .actors.provided import provided
 from .actors.queues import FailedItem, Queue
 from .actors.ref import Ref, is_ref
 from .actors.reminders import At, Cron, Every
 from .actors.retries import Retry, retry
+from .actors.stored import StoredDict, StoredList, stored_dict, stored_list
 from .actors.supervision import (
     PERMANENT,
     TEMPORARY,
@@ -165,6 +167,8 @@ __all__ = [
     "Seeds",
     "StaleActivation",
     "StoreError",
+    "StoredDict",
+    "StoredList",
     "Supervisor",
     "Tasks",
     "Timer",
@@ -181,8 +185,11 @@ __all__ = [
     "is_ref",
     "named",
     "props",
+    "provided",
     "retry",
     "run",
+    "stored_dict",
+    "stored_list",
     "submit",
     "task",
     "tell",

@@ -145,8 +145,8 @@ class NodeConfig:
     local_handshake_rate: int = 500
     strangers_handshake_rate: int = 20
     control_connections: int = 8
-    client_connections: int = 64
-    client_connections_each: int = 16
+    client_connections: int = 256
+    client_connections_each: int = 128
     client_calls: int = 10_000
     client_tracebacks: bool = False
     client_max_message_bytes: int = 16 << 20

@@ -33,9 +33,10 @@ def enter(cell: Cell, envelope: Envelope) -> bool:
             sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))
     elif sink is not None:
         way = " -> ".join([*(display(name, key) for name, key, _, _ in chain), cell.name])
+        instead = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"
         what = (
             f"{cell.name}.{message.name} was called by a chain of asks that waits for {cell.name} itself: {way}; "
-            f"make the call with tell(), or mark the handler @handler(reentrant=True)"
+            f"make the call with tell(), or {instead}"
         )
         node = cell.host.node_id
         sink.fail(number, CallCycle(what, certainty=NOT_SENT, actor=cell.name, method=message.name, node=node))
@@ -43,7 +44,7 @@ def enter(cell: Cell, envelope: Envelope) -> bool:
 
 
 def _waits(cell: Cell, name: str, key: object, epoch: int, turn: int) -> bool:
-    """Whether an entry of a chain is a turn that still runs in this activation."""
+    """Whether an entry of a chain is a turn that still holds this activation."""
     if name != cell.kind.name or key != cell.key or epoch != cell.epoch:
         return False
-    return (cell.current is not None and turn == cell.turn) or bool(cell.side and turn in cell.side)
+    return (cell.current is not None and turn == cell.turn) or bool(cell.side and cell.side.blocks(turn))

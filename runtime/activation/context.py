@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +10,7 @@ from ...actors.context import Timer
 from ...actors.ref import ActorRef, is_ref, spawned_path
 from ...actors.reminders import Cron, Schedule
 from ...actors.turn import SINK, current_turn
+from .delivery import Delivery
 from .envelope import ClientSink
 from .idempotency import Remembered
 from .ownership import check_not_fenced
@@ -76,6 +77,11 @@ class ActivationContext:
             sink = sink.first
         return sink.caller if isinstance(sink, ClientSink) else None
 
+    @property
+    def provided(self) -> Mapping[str, object]:
+        """The values of the node's providers, by the names of their types."""
+        return self._cell.host.kinds.provided
+
     def ref(self, cls: type[Any], key: Any) -> Any:
         """Return the ref of a keyed actor."""
         return self._cell.host.kinds.ref(cls, key)
@@ -125,6 +131,17 @@ class ActivationContext:
         if (transaction := open_transaction()) is not None:
             return transaction.timer(self._cell, first, every, method, args)
         return start_timer(self._cell, first, every, method, args)
+
+    @property
+    def message_id(self) -> str | None:
+        """The id of the sent message that the running turn handles."""
+        turn = current_turn.get()
+        sink = turn[2][SINK] if turn is not None and turn[0] is self._cell else None
+        return sink.message_id if isinstance(sink, Delivery) else None
+
+    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Raise `TypeError`: the actor is not durable."""
+        raise self._stateless("send()")
 
     async def save(self) -> None:
         """Raise `TypeError`: the actor is not durable."""

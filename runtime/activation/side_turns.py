@@ -67,6 +67,10 @@ class SideTurns(dict[int, SideTurn]):
         if self._unblocked is not None and not self._unblocked.done():
             self._unblocked.set_result(None)
 
+    def blocks(self, turn: int) -> bool:
+        """Return whether a turn is running, and exclusive turns wait for it."""
+        return turn in self and self[turn][3]
+
     def turn_of(self, sink: Sink, number: int) -> int | None:
         """Return the number of the turn that handles a call, if there is one."""
         return self._index().get((sink, number))

@@ -102,6 +102,8 @@ class Guard:
         """
         if class_name == TOPIC_ENDPOINT:
             key, method = _checked_topic(caller, key, method)
+            if method == "put":
+                class_name = "ringcast:Queue"
         else:
             check_allowed(caller, class_name, method)
         if self._authorize is None:
@@ -206,6 +208,9 @@ class HookFilter:
             elif code == wire.FOR_CLIENT:
                 client = self._seals.caller(frame[7][1])
                 self._check_message(frame[2], frame[4], frame[3], client)
+            elif code == wire.SYSTEM and frame[2] == "deliver":  # the messages of `Context.send`
+                for _, _, method, _ in frame[7]:
+                    self._check_message(frame[3], frame[4], method)
         except NotAllowed as error:
             self._refuse(frame, error)
             return False
@@ -220,6 +225,9 @@ class HookFilter:
         """Return the message's credit to the peer, and send it the error."""
         link, code = self._link, frame[0]
         self._guard.note_refusal(self._caller, error)
+        if code == wire.SYSTEM:
+            link.fail(frame[1], error)
+            return
         if code == wire.FOR_CLIENT:
             link.grant(unknown_messages(frame[2], "?"), frame[4], 1)
             link.refuse(frame[1], self._seals.error(error))
