@@ -38,8 +38,15 @@ def plain_key(key: object) -> Any:
 
 
 def key_for(actor_class: type, key: Any) -> Any:
-    """Return `plain_key`, but keep the named tuples whose class every host of `actor_class` has."""
+    """Return `plain_key`, but keep the named tuples and enum members whose class every host of `actor_class` has.
+
+    Only those are kept that equal their plain form, so that both name the same actor.
+    """
     cls = type(cast("object", key))
+    if issubclass(cls, Enum) and not issubclass(cls, tuple):
+        plain = plain_key(key)
+        is_alike = type(plain) in _PLAIN and key == plain and hash(key) == hash(plain)
+        return key if is_alike and _comes_with(actor_class, cls) else plain
     if not issubclass(cls, tuple):
         return plain_key(key)
     parts = tuple([part if type(part) in _PLAIN else key_for(actor_class, part) for part in key])

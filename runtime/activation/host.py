@@ -37,9 +37,10 @@ from ..flow.scheduler import Scheduler, Throttle
 from ..flow.slices import BUDGET, CHECK, SHORT, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_slice, run_to_end
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
+from .delivery import Delivery
 from .envelope import Envelope, Sink
 from .handler_tasks import stop_indexing, tasks_by_cell
-from .idempotency import Remembered, make_room
+from .idempotency import Remembered, forget_replies, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
 from .mailbox import Mailbox
@@ -255,6 +256,7 @@ class Host:
             return None
         sink = envelope[3]
         if once is None or sink is None:
+            _take_over_key(cell, sink)
             return envelope
         message, args, kwargs, _, number, deadline, callers, trace = envelope
         if cell.remembered is None:
@@ -493,7 +495,7 @@ class Host:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
         await cell.end_tasks()
         cell.actor = None
-        cell.remembered = None
+        forget_replies(cell.remembered)
 
     async def _release(self, cell: Cell, reason: str) -> None:
         await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # children kept for a restart
@@ -527,8 +529,10 @@ class Host:
             return
         for envelope in cell.take_rest():
             if self.lifecycle.is_notice(envelope):
-                continue
-            if cell.spawn_state is None:
+                self.lifecycle.repeat_notice(cell, envelope)
+            elif isinstance(sink := envelope[3], Delivery):  # its sender repeats it, in order
+                sink.fail(envelope[4], self.lost(cell, envelope, "was not begun before its activation ended"))
+            elif cell.spawn_state is None:
                 self.redeliver(cell.kind, cell.key, envelope)
             else:
                 self.lifecycle.seek(cell, envelope)
@@ -540,6 +544,7 @@ class Host:
                 if self._is_drained:
                     raise self._not_begun(display(kind.name, key), envelope)
                 cell = kind.cells.get(key) or self.activate(kind, key)
+                _take_over_key(cell, envelope[3])
                 cell.accept(envelope)
             else:
                 self.forward(kind, key, envelope, 0)
@@ -681,8 +686,9 @@ class Host:
     # ---- for cells ---------------------------------------------------------------------------------
 
     def dead_letter(self, cell: Mailbox, envelope: Envelope, reason: str) -> None:
-        """Count a told message that was not handled."""
-        self.dead.add(cell.name, envelope[0].name, reason)
+        """Count a told message that was not handled. A watch's notice is delivered again instead."""
+        if not (self.lifecycle.is_notice(envelope) and self.lifecycle.repeat_notice(cell, envelope)):
+            self.dead.add(cell.name, envelope[0].name, reason)
 
     def cut_short(self, cell: Cell, envelope: Envelope, why: str) -> None:
         """Report that the runtime has cancelled a running call: to its caller, or as a dead letter for a tell."""
@@ -708,6 +714,14 @@ class Host:
         turn = current_turn.get()
         trace = None if turn is None else self.router.trace_of(turn).partition(" ")[0]  # without the baggage
         return self.log.bind(actor=cell.name, trace=trace)
+
+
+def _take_over_key(cell: Cell, sink: Sink | None) -> None:
+    """Make a cell know the idempotency key of a call that has waited in the mailbox of an earlier cell."""
+    if type(sink) is Remembered:
+        if cell.remembered is None:
+            cell.remembered = OrderedDict()
+        sink.move_to(cell.remembered)
 
 
 def _is_final(cell: Cell, reason: str) -> bool:

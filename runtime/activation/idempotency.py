@@ -113,9 +113,15 @@ class Remembered:
         self._dismissed: list[tuple[Sink, int]] = []
         self._keep = keep
 
+    def move_to(self, cache: OrderedDict[tuple[str, str], Remembered]) -> None:
+        """Enter a call that has not run yet into the cache of the activation that takes it over."""
+        self._cache = cache
+        cache.setdefault(self._place, self)
+
     def forget(self) -> None:
         """Remove the key from the cache."""
-        self._cache.pop(self._place, None)
+        if self._cache.get(self._place) is self:
+            del self._cache[self._place]
 
     def join(self, arguments: bytes, sink: Sink, number: int, actor: str, method: str) -> None:
         """Answer a duplicate from memory, or have it wait for the first."""
@@ -191,6 +197,14 @@ def make_room(remembered: OrderedDict[tuple[str, str], Remembered]) -> None:
         place, oldest = remembered.popitem(last=False)
         if not oldest.is_done:
             remembered[place] = oldest
+
+
+def forget_replies(remembered: OrderedDict[tuple[str, str], Remembered] | None) -> None:
+    """Forget the replies of an activation that ends. The keys of waiting calls stay, for the next activation."""
+    if remembered:
+        waiting = [(place, one) for place, one in remembered.items() if not one.is_done]
+        remembered.clear()
+        remembered.update(waiting)
 
 
 def _arguments_digest(arguments: bytes, sink: Sink) -> bytes:

@@ -15,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -77,6 +79,8 @@ class Registry:
         self._host = host
         self._system = system
         self._leader = Leader(host.node_id)
+        self.on_fenced: Callable[[str, Iterable[Row]], None] = lambda lineage, rows: None
+        """Gets the lineage and this node's rows just before a fence drops them."""
         self._fences = 0
         self._inbox = WorkQueue(host)
         self._outbox: dict[str, deque[Iterator[Message]]] = {}
@@ -160,6 +164,10 @@ class Registry:
     def fenced(self) -> None:
         """Drop all rows because this node's incarnation has ended. Other members take them over."""
         self._fences += 1
+        replicas = self._leader.replicas
+        if replicas.view is not None:
+            rows = chain.from_iterable(replica.rows.values() for replica in replicas.partitions.values())
+            self.on_fenced(replicas.view.lineage, rows)
         self._execute(self._leader.clear())
 
     @property
@@ -203,10 +211,16 @@ class Registry:
                     self._host.background(self.starts.send(effect))
                 case Stopping(row):
                     if row.host is not None:
-                        self._system.post(row.host[0], "stop", row.type_name, (SPAWNED, row.path))
+                        runs = partial(self._is_running, row)
+                        self._system.post(row.host[0], "stop", row.type_name, (SPAWNED, row.path), repeat_while=runs)
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._host.loop.call_soon(self._flush)
+
+    def _is_running(self, row: Row) -> bool:
+        """Return whether a row's actor may still run: it is not known to have ended, or to have a successor."""
+        known = self._leader.replicas.row(row.id)
+        return known is not None and known.claim == row.claim and known.ended is None
 
     def _flush(self) -> None:
         if self._host.ended is not None:

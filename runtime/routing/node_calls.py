@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 
 from ...actors.messages import HandlerOptions, Message
@@ -25,6 +26,9 @@ Verb = Callable[..., Awaitable[Any]]
 
 SYSTEM = "ringcast"
 """The reserved class name in routes that lead to a node instead of an actor."""
+
+FIRST_RETRY, LAST_RETRY = 0.05, 0.5
+"""The shortest and the longest pause, in seconds, before an unanswered call is repeated."""
 
 _MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
 
@@ -85,14 +89,38 @@ class NodeCalls:
                 call.deadline = 0.0
         router.deadlines.watch()
 
-    def post(self, node: str, verb: str, *args: Any) -> None:
-        """Run a verb on a node without waiting for the result. A failure is logged."""
+    async def call_while(self, is_due: Callable[[], bool], node: str, verb: str, *args: Any) -> Any:
+        """Repeat a call until a member answers it, so the verb may run twice.
+
+        Returns:
+            The verb's result; None once `is_due()` is false, or this run of the member has left the view.
+
+        Raises:
+            NodeStopped: If this node has stopped.
+        """
+        first, pauses = self._kinds.members.get(node), delays(FIRST_RETRY, LAST_RETRY)
+        while first and (member := self._kinds.members.get(node)) and member.identity == first.identity and is_due():
+            try:
+                return await self.call(node, verb, *args)
+            except CallError as error:
+                self._host.log.debug("a node did not answer", peer=node, verb=verb, error=str(error))
+            await self._host.wait_for_view(next(pauses))
+        return None
+
+    def post(self, node: str, verb: str, *args: Any, repeat_while: Callable[[], bool] | None = None) -> None:
+        """Run a verb on a node without waiting for the result.
+
+        The request is lost with its connection, unless `repeat_while` is given; see `call_while`.
+        """
         if self._host.ended is not None:
             return
 
         async def run() -> None:
             try:
-                await self.call(node, verb, *args)
+                if repeat_while is None:
+                    await self.call(node, verb, *args)
+                else:
+                    await self.call_while(repeat_while, node, verb, *args)
             except CallError as error:
                 self._host.log.debug("a node did not answer", peer=node, verb=verb, error=str(error))
 

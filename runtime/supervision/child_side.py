@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 
 from ...actors.actor import Actor
-from ...actors.ref import SPAWNED, ActorRef
+from ...actors.ref import SPAWNED, ActorRef, is_spawned
 from ..activation.handler_tasks import tasks_to_end
 from ..activation.ownership import FENCED
 from .spawn_state import require_spawn_state, spawn_state_of
@@ -202,6 +202,8 @@ class ChildSide:
         kind = self._host.kinds.named(name)
         cell = kind.cells.get(key)
         if cell is None:
+            if not is_spawned(key):
+                self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
             return None
         cell.retire(reason)
         if is_supervised:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..registry.locator import Locator
 from ..registry.registry import Registry
+from .lost_trees import LostTrees
 from .row_notes import RowNotes
 from .spawn_state import children_of, require_spawn_state
 from .spawning import Spawner
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.envelope import Envelope
     from ..activation.host import Host
+    from ..activation.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
 
@@ -45,6 +47,7 @@ class Lifecycle:
         self.patience = patience
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, self.registry)
+        self.lost_trees = LostTrees(host, self.registry)
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng, patience)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
@@ -113,6 +116,10 @@ class Lifecycle:
     def is_notice(self, envelope: Envelope) -> bool:
         """Return whether a message is a call of `on_terminated`, which moves with its watch and is not forwarded."""
         return self.watchers.is_notice(envelope)
+
+    def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
+        """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
+        return self.watchers.repeat_notice(cell, envelope)
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:
         """Forward a message to the node on which the spawned actor of `cell` continues."""

@@ -12,7 +12,7 @@ import asyncio
 import itertools
 import math
 import os
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
@@ -76,6 +76,8 @@ class Spawner:
         self._router = router
         self._system = system
         self._local_arguments: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
+        self.unfinished: Counter[ActorRef] = Counter()
+        """The children that their parents already know, but the registry may not, because their spawns still run."""
         self._ended: dict[RowId, str] = {}
         """The claim ids of local actors whose end the registry has not acknowledged yet."""
         self._reports: dict[RowId, asyncio.Task[None]] = {}
@@ -116,9 +118,10 @@ class Spawner:
             props = replace(props, args=args, kwargs=kwargs)
         self._add_child(parent, ref, restart, is_up=False, is_named=name is not None)
         found = None if was_child else parent
+        self.unfinished[ref] += 1
         begin = partial(self._begin, ref, props, restart, on, parent, found, is_named=name is not None)
         if transaction is not None:
-            transaction.keep(partial(self._begin_deferred, begin, ref), partial(self._gone, ref, found))
+            transaction.keep(partial(self._begin_deferred, begin, ref), partial(self._finish, ref, found))
             return ref
         return await begin()
 
@@ -137,8 +140,9 @@ class Spawner:
         try:
             where, is_new = await self._create(ref, props, restart, on, parent, is_named=is_named)
         except BaseException:
-            self._gone(ref, new_parent)
+            self._finish(ref, new_parent)
             raise
+        self._finish(ref, None)
         if where is None and parent is not None:
             self._lifecycle.supervisors.away(parent, ref)
         if parent is not None and parent.spawn_state is not None:
@@ -157,8 +161,11 @@ class Spawner:
         except RingcastError as error:
             self._host.dead.add(display(ref._type_name, ref._key), "spawn", str(error))
 
-    def _gone(self, ref: ActorRef, parent: Cell | None) -> None:
-        """Forget a child that was not started."""
+    def _finish(self, ref: ActorRef, parent: Cell | None) -> None:
+        """End a spawn. If it has failed, `parent` is the actor that must forget the child."""
+        self.unfinished[ref] -= 1
+        if not self.unfinished[ref]:
+            del self.unfinished[ref]
         if parent is not None:
             children = self._lifecycle.supervisors.ensure_children(parent)
             self._lifecycle.supervisors.execute(parent, children, children.gone(ref))

@@ -580,9 +580,15 @@ class SupervisorSide:
 
     async def _remove_if_ended(self, parent: Cell, children: Children, child: ActorRef) -> None:
         """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
-        host, reason = None, None
-        with contextlib.suppress(CallError):
-            host, reason = await self._registry.find(child._type_name, child._key)
+        unfinished = self._lifecycle.spawner.unfinished
+        while True:
+            while child in unfinished:  # the registry would say that it has no such actor, and then create it
+                await self._host.wait_for_view(RETRY_DELAY)
+            host, reason = None, None
+            with contextlib.suppress(CallError):
+                host, reason = await self._registry.find(child._type_name, child._key)
+            if child not in unfinished:
+                break
         if host is None:
             self._handle_event(parent, children, child, "gone", reason or "lost")
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError
@@ -135,26 +136,23 @@ class WatchHandover:
             self._delete_from(record, record.backups)
 
     def _delete_from(self, record: WatchRecord, backups: Iterable[Identity]) -> None:
+        def is_due(node: str) -> bool:  # false if the watch has begun again, with that node as a backup
+            made = self._made.get(record.id)
+            return made is None or made.run != record.run or node not in dict(made.backups)
+
         for node, _ in backups:
-            if node in self._host.kinds.members:
-                self._system.post(node, "unwitness", *record.id, [*record.run])
+            self._system.post(node, "unwitness", *record.id, [*record.run], repeat_while=partial(is_due, node))
 
     async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
-        """Send records to a backup, and retry while it is a member and the records are current."""
-        sent = 0
-        while sent < len(records):
-            batch = [one for one in records[sent : sent + BATCH] if self._made.get(one.id) == one]
-            member = self._host.kinds.members.get(backup[0])
-            if member is None or member.identity != backup:
-                return  # `view_changed` chooses a replacement
-            try:
-                if batch:
-                    await self._system.call(backup[0], "witness", [record.to_wire() for record in batch])
-            except CallError as error:
-                self._host.log.debug("a node did not answer", peer=backup[0], verb="witness", error=str(error))
-                await self._host.wait_for_view(RETRY_DELAY)
-            else:
-                sent += BATCH
+        """Send records to a backup, while it is a member and they are current. `view_changed` replaces a lost one."""
+
+        def are_current() -> bool:
+            return all(self._made.get(one.id) == one for one in batch)
+
+        while batch := [one for one in records if self._made.get(one.id) == one]:
+            await self._system.call_while(are_current, backup[0], "witness", [one.to_wire() for one in batch])
+            if are_current():
+                return
 
     # ---- a backup node ---------------------------------------------------------------------------
 

@@ -12,6 +12,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, Unreachable
+
 from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
@@ -36,8 +39,6 @@ class WatchedSide:
         self._lifecycle = lifecycle
         self._system = system
         self._watchers: dict[Target, dict[tuple[str, int], Identity | None]] = {}
-        self._recent: set[tuple[str, Identity | None]] = set()
-        """The nodes that have added a watch since the last view. They may be members of a later view only."""
         self._notices = 0
         """The number of ended actors whose watchers are still being notified."""
         self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
@@ -47,16 +48,29 @@ class WatchedSide:
         system.verbs["end_of"] = self._on_end_of
 
     async def _on_watch(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> str | None:
+        # A watch held by application code has no `run`: it keeps its number across incarnations of its node.
+        identity = None if run is None else (run[0], run[1])
+        await self._wait_for_member(node, identity)
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
             # The actor may be moving: wait until its leader knows the new host.
             await self._lifecycle.spawner.reported(name, key)
             if key not in self._host.kinds.named(name).cells:
                 return "ended"
-        # A watch held by application code has no `run`: it keeps its number across incarnations of its node.
-        identity = None if run is None else (run[0], run[1])
         self._watchers.setdefault((name, key), {})[node, number] = identity
-        self._recent.add((node, identity))
         return None
+
+    async def _wait_for_member(self, node: str, run: Identity | None) -> None:
+        """Wait for the view in which a watcher's node has joined, because an earlier view would drop its watch.
+
+        Raises:
+            Unreachable: If that view does not come in time.
+        """
+        end = monotonic() + self._system.timeout
+        while (member := self._host.kinds.members.get(node)) is None or (run is not None and member.identity < run):
+            if (left := end - monotonic()) <= 0:
+                what = f"node {self._host.node_id} does not know node {node} as a member yet: watch again"
+                raise Unreachable(what, certainty=NOT_SENT, node=self._host.node_id)
+            await self._host.wait_for_view(left)
 
     async def _on_unwatch(self, name: str, key: Any, node: str, number: int) -> None:
         self._forget((name, key), (node, number))
@@ -93,7 +107,7 @@ class WatchedSide:
         for node, number in consume(list(watches)):
             del watches[node, number]
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
-                self._system.post(node, "ended", number, reason)
+                self._system.post(node, "ended", number, reason, repeat_while=lambda: True)
             elif not (end := self._polled_ends.setdefault((node, number), self._host.loop.create_future())).done():
                 end.set_result(reason)
             yield TASK
@@ -104,11 +118,12 @@ class WatchedSide:
         self._watchers.pop((name, key), None)
 
     def released(self, name: str, key: Any, reason: str) -> None:
-        """Handle the removal of a keyed activation. Going idle or moving does not count as an end."""
+        """Handle the removal of a keyed activation. Going idle or moving does not count as an end.
+
+        The watches stay until their nodes withdraw them, because the next activation may be on this node again.
+        """
         if reason in ("stopped", "ended"):
             self.ended(name, key, reason)
-        elif reason != "idle":
-            self._watchers.pop((name, key), None)  # the watchers find the new owner in the view
 
     def fenced(self) -> None:
         """Drop all watches because this node's incarnation has ended. The watchers register elsewhere."""
@@ -117,7 +132,6 @@ class WatchedSide:
 
     def view_changed(self, view: View) -> None:
         """Drop the watches held by nodes that are no longer in the view."""
-        self._recent.clear()
         self._host.run_in_slices(self._review(view))
 
     def _review(self, view: View) -> Job:
@@ -128,7 +142,7 @@ class WatchedSide:
                 if self._host.kinds.view is not view:
                     return  # the next view has its own review
                 node, run = watch[0], watchers.get(watch)
-                if (node not in ids or (run is not None and run not in runs)) and (node, run) not in self._recent:
+                if node not in ids or (run is not None and run not in runs):
                     self._forget(target, watch)
                 yield CHECK
             yield CHECK

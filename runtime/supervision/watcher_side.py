@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.delays import delays
 from ringcast.errors import CallError
 
 from ...actors.ref import ActorRef, is_spawned, require_ref
@@ -38,14 +39,15 @@ from .spawn_state import require_spawn_state, spawn_state_of
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
+    from ..activation.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
 RETRY_DELAY = 0.5
 """Seconds until an unanswered request is retried."""
 
-STALE_DELAY = 0.02
-"""The base delay, in seconds, after the leader has returned a stale location. It doubles with each retry."""
+STALE_DELAY, STALE_DELAY_MAX = 0.04, 5.0
+"""The first and the longest pause, in seconds, after the leader has returned a stale location."""
 
 STALE_MAX = 8
 """The number of stale locations after which the target counts as ended."""
@@ -66,6 +68,7 @@ class Watch:
         watcher: The watching actor; None for application code.
         since: The number of the view in which the watch began.
         host: The node incarnation that runs the target; None during the lookup.
+        former_hosts: The other nodes with which the watch was registered, while the target ran there.
         seeking: The lookup task, while it runs.
         reason: The reason why the target ended, once known.
         is_handed: Whether a handover to the watcher's new owner is in progress.
@@ -76,6 +79,7 @@ class Watch:
     watcher: Target | None = None
     since: int = 0
     host: Identity | None = None
+    former_hosts: tuple[str, ...] = ()
     seeking: asyncio.Task[None] | None = None
     reason: str | None = None
     is_handed: bool = False
@@ -166,7 +170,7 @@ class WatcherSide:
             CallError: If no member hosts a keyed target, or its owner does not reply.
         """
         name, key, hint = *watch.target, watch.ref._node
-        last, stale = "", 0
+        last, pauses = "", itertools.islice(delays(STALE_DELAY, STALE_DELAY_MAX), STALE_MAX)
         while number in self._watches and watch.reason is None:
             try:
                 where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
@@ -179,11 +183,10 @@ class WatcherSide:
                 await self._host.wait_for_view(RETRY_DELAY)  # the row's leader does not reply, and may be lost too
                 continue
             if where == last:
-                stale += 1
-                if stale > STALE_MAX:
+                if (pause := next(pauses, None)) is None:
                     self._fire(number, "ended")
                     return
-                await self._host.wait_for_view(STALE_DELAY * 2**stale)
+                await self._host.wait_for_view(pause)
             member = self._host.kinds.members.get(where)
             watch.host = host = None if member is None else member.identity
             me = self._registry.me
@@ -205,13 +208,13 @@ class WatcherSide:
 
     async def _poll(self, number: int, watch: Watch, host: Identity) -> None:
         """Poll a limited node for the end of a target, as long as the target is on that node."""
-        while self._watches.get(number) is watch and watch.host == host and watch.reason is None:
-            try:
-                reason = await self._system.call(host[0], "end_of", self._host.node_id, number)
-            except CallError as error:
-                self._host.log.debug("a node did not answer", peer=host[0], verb="end_of", error=str(error))
-                await self._host.wait_for_view(RETRY_DELAY)
-                continue
+
+        def is_due() -> bool:
+            is_there = watch.host == host and host[0] in self._host.kinds.members
+            return is_there and self._watches.get(number) is watch and watch.reason is None
+
+        while is_due():
+            reason = await self._system.call_while(is_due, host[0], "end_of", self._host.node_id, number)
             if reason is not None and watch.host == host:
                 self._fire(number, reason)
 
@@ -239,9 +242,14 @@ class WatcherSide:
             watch.seeking = None
 
     def _forget(self, number: int) -> None:
-        watch = self._drop(number)
-        if watch is not None and watch.host is not None and watch.host[0] in self._host.kinds.members:
-            self._system.post(watch.host[0], "unwatch", *watch.target, self._host.node_id, number)
+        """End a watch, and withdraw it from the nodes with which it is registered."""
+        if (watch := self._drop(number)) is not None:
+            for node in dict.fromkeys(watch.former_hosts + (watch.host[:1] if watch.host else ())):
+                self._system.post(node, "unwatch", *watch.target, self._host.node_id, number, repeat_while=lambda: True)
+
+    def _end_fired(self, number: int, watch: Watch) -> None:
+        """End a watch that has fired. The node that fired it has forgotten it already."""
+        (self._forget if watch.former_hosts else self._drop)(number)
 
     def _drop(self, number: int) -> Watch | None:
         watch = self._watches.pop(number, None)
@@ -266,7 +274,7 @@ class WatcherSide:
             return
         watch.reason = reason
         if watch.notice is not None:
-            self._drop(number)
+            self._end_fired(number, watch)
             watch.notice(reason)
         elif not watch.is_handed:
             self._notify(number, watch, reason)
@@ -284,11 +292,27 @@ class WatcherSide:
         hook = kind.hooks["on_terminated"]
 
         async def on_terminated(actor: Any, ref: Any, reason: str) -> None:
-            if not watch.is_handed and self._drop(number) is not None:
+            if not watch.is_handed and number in self._watches:
+                self._end_fired(number, watch)
                 self._finish(cell, watch)
                 await hook.function(actor, ref, reason)  # type: ignore[misc]
 
         cell.run_hook(replace(hook, function=on_terminated), watch.ref, reason)
+
+    def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
+        """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
+        ref = envelope[1][0]
+        number = self._by_watcher.get((cell.kind.name, cell.key), {}).get((ref._type_name, ref._key))
+        if number is None or (reason := self._watches[number].reason) is None:
+            return False
+
+        def notify() -> None:
+            if self._host.ended is None and (watch := self._current(number)) is not None and not watch.is_handed:
+                self._notify(number, watch, reason)
+
+        # A cell that is still there has refused the notice, and would refuse it again now.
+        self._host.loop.call_later(RETRY_DELAY if cell.key in cell.kind.cells else 0.0, notify)
+        return True
 
     def _finish(self, cell: Cell, watch: Watch) -> None:
         """Record that a notice is being delivered, so it is not delivered again."""
@@ -378,6 +402,8 @@ class WatcherSide:
                 return True
         elif not is_keyed or kinds.owner_or_none(kinds.named(name), key) in (None, watch.host[0]):
             return False
+        elif watch.host[0] not in watch.former_hosts:
+            watch.former_hosts += (watch.host[0],)  # it still reports an end during the target's last turn there
         self._seek(watch, number)
         return True
 

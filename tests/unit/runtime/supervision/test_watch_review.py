@@ -1,22 +1,37 @@
-"""The watches on a node's actors are checked against a view in slices, while new ones arrive."""
+"""The watches on a node's actors are checked against each view, while new ones arrive."""
 
 from __future__ import annotations
 
-from unittest import mock
+import asyncio
+from dataclasses import replace
 
-from ringcast import Node
+import pytest
+
+from ringcast import Member, Node, NodeConfig, Unreachable
 
 
 async def test_a_review_spares_the_watch_of_a_node_that_has_joined_in_a_later_view() -> None:
     async with Node(discovery=[], hosts=[]) as node:
-        host, watched = node._parts.host, node._parts.lifecycle.watched
-        assert host.kinds.view is not None
-        await watched._on_watch("Target", 0, "newcomer", 1, ["newcomer", 1])
-        await watched._on_watch("Target", 0, "lost", 1, None)
-        with mock.patch.object(host, "run_in_slices") as postponed:
-            watched.view_changed(host.kinds.view)
-        await watched._on_watch("Target", 0, "newcomer", 2, ["newcomer", 2])
-        list(postponed.call_args.args[0])
-        assert list(watched._watchers.get(("Target", 0), ())) == [("newcomer", 2)]
-        watched.view_changed(host.kinds.view)
+        host, watched, first = node._parts.host, node._parts.lifecycle.watched, node.view
+
+        async def install(*others: Member) -> None:
+            host.kinds.install(view := replace(first, members=(*first.members, *others)))
+            host.view_installed()
+            watched.view_changed(view)
+            for _ in range(5):
+                await asyncio.sleep(0)
+
+        watching = asyncio.create_task(watched._on_watch("Target", 0, "newcomer", 1, ["newcomer", 2]))
+        for earlier in ([], [Member("newcomer", "", incarnation=1)], []):
+            await install(*earlier)
+        await install(Member("newcomer", "", incarnation=2))
+        assert await watching is None
+        assert list(watched._watchers["Target", 0]) == [("newcomer", 1)]
+        await install()
         assert not watched._watchers
+
+
+async def test_a_watch_from_a_node_that_never_joins_is_refused() -> None:
+    async with Node(discovery=[], hosts=[], config=NodeConfig(ask_timeout=0.05)) as node:
+        with pytest.raises(Unreachable, match="does not know node stranger"):
+            await node._parts.lifecycle.watched._on_watch("Target", 0, "stranger", 1, None)
