@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from .runtime.node.node import Node
+from .runtime.tasks.dask_pool import spare_process_wide_objects
 
 try:
     import dask
@@ -47,6 +48,7 @@ async def cluster(node: Node, slots: int | None = None) -> AsyncIterator[str]:
         ```
     """
     node._on_loop()
+    spare_process_wide_objects()
     # Dask admits every certificate of a CA. With the cluster's own CA, limited nodes could run code on the workers.
     security = await asyncio.to_thread(Security.temporary)
     async with node._parts.tasks.dask_cluster(security.tls_ca_file, security.tls_worker_key, slots) as address:

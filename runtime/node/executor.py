@@ -57,19 +57,9 @@ class Executor(TaskExecutor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more tasks, and leave the cluster when the submitted ones are done; see `TaskExecutor.shutdown`."""
-        super().shutdown(wait=False, cancel_futures=cancel_futures)
-        if not wait:
-            threading.Thread(target=self.shutdown, name="ringcast-executor-shutdown").start()
-            return
-        refuse_on_loop(self._dispatcher, "shutdown()", "shutdown(wait=False)")
-        try:
-            super().shutdown()
-        except BaseException:  # Ctrl-C
-            self.abort()
-            raise
-        finally:
-            self._leave()
-            atexit.unregister(self._at_exit)
+        if wait:
+            refuse_on_loop(self._dispatcher, "shutdown()", "shutdown(wait=False)")
+        super().shutdown(wait, cancel_futures=cancel_futures)
 
     def __exit__(
         self, exc_type: type[BaseException] | None, exc_val: BaseException | None, exc_tb: TracebackType | None
@@ -78,6 +68,19 @@ class Executor(TaskExecutor):
         if isinstance(exc_val, KeyboardInterrupt):
             self.abort()
         self.shutdown()
+
+    def _has_more_to_finish(self) -> bool:
+        return True
+
+    def _finish(self, is_in_background: bool) -> None:
+        try:
+            super()._finish(is_in_background)
+        except BaseException:  # Ctrl-C
+            self.abort()
+            raise
+        finally:
+            self._leave()
+            atexit.unregister(self._at_exit)
 
     def _at_exit(self) -> None:
         if self._process == os.getpid():

@@ -1,4 +1,4 @@
-"""`ArraySharing`: joblib's rule for NumPy arrays, under which large ones are shared and the others stay writable."""
+"""How NumPy arrays travel: results are writable, and under joblib's rule, `ArraySharing`, large ones are shared."""
 
 from __future__ import annotations
 
@@ -65,6 +65,13 @@ class ArraySharing:
     def __reduce__(self) -> tuple[Any, ...]:
         """Keep the limit, because arguments are packed again for a node that lacks a module."""
         return ArraySharing, (self._shared_bytes,)
+
+
+def reduce_writable(value: Any) -> Any:
+    """Return the reduction of a read-only array to a writable one, and None for any other value."""
+    if type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
+        return value.copy("K").__reduce_ex__(5)
+    return None
 
 
 def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = None) -> object:

@@ -9,10 +9,12 @@ import concurrent.futures
 import itertools
 import math
 import threading
+import weakref
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
 from ringcast.clock import monotonic
+from ringcast.logger import get_logger
 
 from .dispatcher import Dispatcher, refuse_on_loop
 from .jobs import Failed, Job
@@ -20,6 +22,9 @@ from .mapping import MapRun
 
 READ_AHEAD = 64
 """The least number of a generator's items to keep submitted, as more are read only when the caller returns."""
+
+UNREAD_TIMES = 16
+"""At a shutdown, the unread results of an input without a length may take this many times the usual limit."""
 
 _SEQUENCES = (list, tuple, range)
 
@@ -44,6 +49,8 @@ class BlockingMap:
         self._unfinished = unfinished
         self._changed, self._reading = threading.Condition(), threading.Lock()
         self._changes = 0
+        self._is_begun = self._is_dropped = False
+        self._cut: RuntimeError | None = None
         self._run = run = MapRun(dispatcher, job, self._on_change, is_ordered=True)
         unfinished[self] = None
         run.post(run.start, self._items if self._is_read_on_loop else None)
@@ -51,8 +58,13 @@ class BlockingMap:
             pass
 
     def results(self, deadline: float | None) -> Iterator[Any]:
-        """Yield the results. Closing the generator cancels the rest."""
-        run = self._run
+        """Return a generator of the results. If it is dropped after its first step, the rest is cancelled."""
+        results = self._results(deadline)
+        weakref.finalize(results, self._on_dropped).atexit = False
+        return results
+
+    def _results(self, deadline: float | None) -> Iterator[Any]:
+        run, self._is_begun = self._run, True
         try:
             while True:
                 changes, is_finished = self._changes, run.is_finished
@@ -72,33 +84,59 @@ class BlockingMap:
                 raise run.input_error
         finally:
             self.cancel()
+            self._unfinished.pop(self, None)
 
     def cancel(self) -> None:
         """Cancel the remaining tasks."""
         if not self._run.is_finished:
             self._run.post(self._run.cancel)
 
-    def finish(self) -> None:
-        """Run the remaining items before a shutdown.
+    def finish(self, *, is_in_background: bool) -> RuntimeError | None:
+        """Run the remaining items before a shutdown. Return an error if some did not run, and no reader has begun.
 
         An input without a length may be endless. It is cut off if its reader has begun and then stopped, or when its
-        results reach the limit; the iterator raises at that point.
+        unread results become too large; the iterator raises at that point. In the background, it is left to its reader
+        as long as there is one.
         """
         run = self._run
-        if self._is_finite:
-            run.limit = math.inf
-            run.post(run.wake)
+        run.limit = math.inf if self._is_finite else UNREAD_TIMES * run.dispatcher.task_bytes
+        run.post(run.wake)
         while True:
             changes = self._changes
+            is_cuttable = not (self._is_finite or self._is_dropped)
             if self._buffersize is not None:
                 run.end_input(None)  # as the standard executors do
-            elif not self._is_finite and (self._yielded or run.is_held):
-                run.end_input(RuntimeError("the executor was shut down before its map had read all items"))
+            elif is_cuttable and not (is_in_background or run.is_read) and (self._yielded or run.is_held):
+                self._cut = RuntimeError(
+                    f"the executor was shut down before its map of {run.job.name} had read all items: "
+                    "take the results before the shutdown, or pass the items as a list"
+                )
+                run.end_input(self._cut)
             if run.is_finished:
-                self._on_change()
-                return
-            if not self._read():
+                break
+            if (is_cuttable and is_in_background) or not self._read():
                 self._wait(changes, None)
+        self._unfinished.pop(self, None)
+        return self._untold()
+
+    def _untold(self) -> RuntimeError | None:
+        run = self._run
+        if run.input_error is None or run.is_cancelled:
+            return None
+        if self._is_dropped:
+            error = RuntimeError(f"the map of {run.job.name} ended after {run.count} items: {run.input_error!r}")
+            error.__cause__ = run.input_error
+            return error
+        if self._cut is not None and not self._is_begun:
+            return self._cut
+        fields = {"function": run.job.name, "items": run.count, "reason": str(run.input_error)}
+        get_logger("ringcast").warning("a map has ended before the end of its input", **fields)
+        return None
+
+    def _on_dropped(self) -> None:
+        if not self._is_begun:
+            self._is_dropped = True
+            self._run.post(self._run.drop_results)
 
     def _checked(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
         results.reverse()  # each is popped, so that it is freed as soon as the reader drops it
@@ -137,7 +175,8 @@ class BlockingMap:
             self._changed.wait_for(lambda: self._changes != changes, seconds)
 
     def _on_change(self) -> None:
-        if self._run.is_finished:
+        run = self._run
+        if run.is_finished and (run.input_error is None or self._is_begun):  # otherwise `finish` reports the error
             self._unfinished.pop(self, None)
         with self._changed:
             self._changes += 1

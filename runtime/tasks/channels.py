@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ringcast.delays import delays
 from ringcast.errors import CallError, NotAllowed
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class Channels:
             self._host.log.error("a message about tasks could not be handled", peer=node, kind=kind, exc_info=error)
 
     async def _send_all(self, node: str, channel: Channel) -> None:
-        pause = RETRY_SECONDS
+        pauses = delays(RETRY_SECONDS, RETRY_SECONDS_MAX)
         while channel.outbox:
             piece = bytes(memoryview(channel.outbox)[: channel.piece_bytes])
             try:
@@ -133,8 +134,7 @@ class Channels:
                 del channel.outbox[: len(piece)]
                 channel.sent += len(piece)
                 channel.advanced.set()
-                pause = RETRY_SECONDS
+                pauses = delays(RETRY_SECONDS, RETRY_SECONDS_MAX)
             else:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, RETRY_SECONDS_MAX)
+                await asyncio.sleep(next(pauses))
         channel.sender = None

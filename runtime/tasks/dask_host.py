@@ -10,12 +10,13 @@ import asyncio
 import contextlib
 import itertools
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ringcast.delays import delays
 from ringcast.errors import ConfigError, NodeStopped, WorkerLost
 
 from ...discovery.address import join_address, split_address
@@ -196,18 +197,19 @@ class DaskHost:
         on_started: Callable[[str], None],
     ) -> None:
         """Keep a process running. Only a failure of its first start is raised."""
-        pause = 0.0
+        pauses: Iterator[float] | None = None
         while True:
             try:
                 async with start() as (address, ended):
-                    if not pause:
+                    if pauses is None:
                         on_started(address)
-                    pause, reason = RESTART_SECONDS, await ended()
+                    pauses = delays(RESTART_SECONDS, RESTART_SECONDS_MAX)
+                    reason = await ended()
             except Exception as error:
-                if not pause:
+                if pauses is None:
                     raise
-                pause, reason = min(2 * pause, RESTART_SECONDS_MAX), error
-            await asyncio.sleep(pause)
+                reason = error
+            await asyncio.sleep(next(pauses))
             how = f"it {reason.how}" if isinstance(reason, Death) else repr(reason)
             self._host.log.warning("a Dask process has ended and is started again", role=role, reason=how)
 

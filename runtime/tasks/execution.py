@@ -121,7 +121,7 @@ def load_call(packer: Packer, order: Order, function: Any, payload: Payload) -> 
 
 def dump_result(packer: Packer, order: Order, result: object, classes: Classes | None = None) -> Packed:
     """Pack a task's result."""
-    return packer.dump(result, file_bytes=0 if order.keep else FILE_BYTES, classes=classes)
+    return packer.dump(result, is_result=True, file_bytes=0 if order.keep else FILE_BYTES, classes=classes)
 
 
 def completed(result: Any) -> Any:

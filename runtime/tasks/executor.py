@@ -126,6 +126,9 @@ class TaskExecutor(concurrent.futures.Executor):
     @property
     def _max_workers(self) -> int:
         """`slots` under the name that Dask reads. With 0, Dask would submit nothing and wait for ever."""
+        from .dask_pool import spare_process_wide_objects  # late: it loads cloudpickle
+
+        spare_process_wide_objects()  # Dask reads this just before it pickles its tasks
         return max(self.slots, 1)
 
     def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
@@ -188,6 +191,9 @@ class TaskExecutor(concurrent.futures.Executor):
         Args:
             wait: Whether to wait for the submitted tasks.
             cancel_futures: Whether to cancel the tasks that have not been sent to a worker, and unfinished maps.
+
+        Raises:
+            RuntimeError: If a map that nobody is reading could not run all its items.
         """
         _open.pop(self, None)
         with self._lock:
@@ -200,12 +206,13 @@ class TaskExecutor(concurrent.futures.Executor):
                 future.cancel()
             for unfinished in maps:
                 unfinished.cancel()
-        if wait and (maps or not all(future.done() for future in futures)):
+        if not wait:
+            if self._has_more_to_finish():
+                threading.Thread(target=self._finish, args=(True,), name="ringcast-shutdown", daemon=True).start()
+            return
+        if maps or not all(future.done() for future in futures):
             refuse_on_loop(self._dispatcher, "shutdown()", "`await asyncio.to_thread(executor.shutdown)`")
-            for unfinished in maps:
-                unfinished.finish()
-            with self._emptied:
-                self._emptied.wait_for(lambda: not self._futures)
+        self._finish(False)
 
     def abort(self) -> None:
         """Cancel all of this executor's tasks, including running ones. It remains usable."""
@@ -213,6 +220,18 @@ class TaskExecutor(concurrent.futures.Executor):
             future.abort()
         for unfinished in list(self._maps):
             unfinished.cancel()
+
+    def _has_more_to_finish(self) -> bool:
+        """Return whether a shutdown that does not wait needs a thread: the input of a map does not read itself."""
+        return bool(self._maps)
+
+    def _finish(self, is_in_background: bool) -> None:
+        errors = [unfinished.finish(is_in_background=is_in_background) for unfinished in list(self._maps)]
+        with self._emptied:
+            if asyncio._get_running_loop() is not self._dispatcher.loop:
+                self._emptied.wait_for(lambda: not self._futures)
+        for error in filter(None, errors):
+            raise error
 
     def _let_idle_workers_begin(self) -> None:
         """Give the loop two turns: one queues the submitted tasks, and one hands them to this node's free workers."""

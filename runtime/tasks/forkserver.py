@@ -13,11 +13,11 @@ import contextlib
 import gc
 import os
 import select
-import shutil
 import signal
 import socket
 import sys
 
+from .folders import remove_folder
 from .worker_main import WorkerMain
 
 PARENT_SECONDS = 0.5
@@ -49,7 +49,7 @@ def main(descriptor: int, parent: int, folders: list[str]) -> None:
     for pid in workers:
         os.waitpid(pid, 0)
     for folder in folders:
-        shutil.rmtree(folder, ignore_errors=True)
+        remove_folder(folder)
 
 
 def kill_group(pid: int) -> None:

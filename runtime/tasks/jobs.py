@@ -47,7 +47,11 @@ def handles_in(payload: Payload) -> list[str]:
 
 
 class TaskOptions(NamedTuple):
-    """The validated options of `Node.tasks`. `labels` and `is_local` stand for ``on``."""
+    """The validated options of `Node.tasks`. `labels` and `is_local` stand for ``on``.
+
+    Attributes:
+        node: The only node that may run the tasks, because it has their files. They fail if it is lost.
+    """
 
     slots: int = 1
     memory: int = 0
@@ -57,6 +61,7 @@ class TaskOptions(NamedTuple):
     retries: int = 3
     retry_on: type[BaseException] | tuple[type[BaseException], ...] = ()
     keep: bool = False
+    node: str | None = None
 
 
 @dataclass(slots=True)

@@ -31,6 +31,7 @@ class MapRun:
         done: The number of items that have an outcome.
         input_error: What reading the items raised. The reader gets it after the results of the earlier items.
         limit: The size of unread results, in bytes, from which no more items are read.
+        has_reader: Whether results can still be taken. Otherwise they are dropped as they arrive.
     """
 
     def __init__(self, dispatcher: Dispatcher, job: Job, on_change: Callable[[], None], *, is_ordered: bool) -> None:
@@ -38,6 +39,7 @@ class MapRun:
         self.dispatcher, self.job = dispatcher, job
         self.count = self.done = 0
         self.is_cancelled = self.is_read = False
+        self.has_reader = True
         self.input_error: BaseException | None = None
         self.limit: float = dispatcher.task_bytes
         self._on_change, self._is_ordered = on_change, is_ordered
@@ -58,7 +60,7 @@ class MapRun:
     @property
     def is_held(self) -> bool:
         """Whether unread results hold back new work."""
-        return self._delivered_bytes - self._taken_bytes >= self.limit
+        return self.has_reader and self._delivered_bytes - self._taken_bytes >= self.limit
 
     def start(self, items: Iterator[Any] | AsyncIterable[Any] | None) -> None:
         """Begin reading `items` on the loop. With None, the caller uses `read`."""
@@ -96,6 +98,13 @@ class MapRun:
         self._early.clear()
         self.wake()
 
+    def drop_results(self) -> None:
+        """Go on without a reader."""
+        self.has_reader = False
+        self._ready.clear()
+        self._early.clear()
+        self.wake()
+
     # ---- outcomes --------------------------------------------------------------------------------
 
     def begin(self) -> bool:
@@ -106,12 +115,13 @@ class MapRun:
         """See `Sink`."""
         if self.is_cancelled:
             return
-        size += 4 * PAYLOAD_BYTES  # the entry itself
-        self._delivered_bytes += size
-        self._early[index if self._is_ordered else self._next] = index, outcomes, size
-        while (entry := self._early.pop(self._next, None)) is not None:
-            self._next += len(entry[1])
-            self._ready.append(entry)
+        if self.has_reader:
+            size += 4 * PAYLOAD_BYTES  # the entry itself
+            self._delivered_bytes += size
+            self._early[index if self._is_ordered else self._next] = index, outcomes, size
+            while (entry := self._early.pop(self._next, None)) is not None:
+                self._next += len(entry[1])
+                self._ready.append(entry)
         self.done += len(outcomes)
         self.wake()
 

@@ -10,6 +10,7 @@ from ringcast.errors import RingcastError
 
 from .arrays import ArraySharing
 from .backlog import Chunk
+from .dask_pool import BATCH, DiskShuffles
 from .dispatcher import Argument
 from .execution import Order, Refusal, Refused
 from .functions import by_value, captured, digest_of, own_modules
@@ -28,9 +29,9 @@ FUNCTION_BYTES = 8192
 class Orders:
     """The `Packing` of a member."""
 
-    def __init__(self, packer: Packer, transfers: Transfers) -> None:
+    def __init__(self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles) -> None:
         """Start without knowing of any missing module."""
-        self._packer, self._transfers = packer, transfers
+        self._packer, self._transfers, self._shuffles = packer, transfers, shuffles
         self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
         self._lacks: dict[str, tuple[str, ...]] = {}
 
@@ -39,6 +40,8 @@ class Orders:
         fn, bound, keywords = unwrapped(fn)
         if bound or keywords:
             args, kwargs = (*bound, *args), keywords | kwargs
+        if args and type(args[0]) is list and name_of(fn) == BATCH:
+            options = self._shuffles.options_for(args[0], options)
         parts = captured(fn)
         key = (options, *map(id, parts)) if parts else (options, name_of(fn), is_async(fn), not declaration_of(fn))
         cached = self._jobs.get(key)
@@ -100,6 +103,7 @@ class Orders:
     def forget(self, node: str) -> None:
         """Forget what a node lacked."""
         self._lacks.pop(node, None)
+        self._shuffles.lost(node)
 
     def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
         job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)

@@ -13,13 +13,14 @@ import contextlib
 import functools
 import io
 import itertools
+import os
 import pickle
 import secrets
 import struct
 import sys
 import weakref
 from collections.abc import Callable, Container, Iterable
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple, cast
 
 from ringcast.errors import CodecError, Unreachable
@@ -27,12 +28,13 @@ from ringcast.errors import CodecError, Unreachable
 from ...actors.actor import Actor
 from ...actors.bytecode import stamped, unstamped
 from ...actors.pickler import ByValuePickler, dumps
+from ...actors.process_wide import reduce_process_wide
 from ...actors.ref import ActorRef
 from ..codec.error_parts import reduce_error
 from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
 from ..codec.tables import reduce_table
-from .arrays import ArraySharing
+from .arrays import ArraySharing, reduce_writable
 from .files import Files
 from .functions import reduce_cached
 from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
@@ -68,13 +70,20 @@ class Packer:
         self._load_class = functools.lru_cache(maxsize=64)(self._class_from)
 
     def dump(
-        self, value: object, *, is_argument: bool = False, file_bytes: int = FILE_BYTES, classes: Classes | None = None
+        self,
+        value: object,
+        *,
+        is_argument: bool = False,
+        is_result: bool = False,
+        file_bytes: int = FILE_BYTES,
+        classes: Classes | None = None,
     ) -> Packed:
         """Pack a value.
 
         Args:
             value: Anything that cloudpickle supports, and refs.
             is_argument: Whether `Kept` handles in it are to be loaded as their values.
+            is_result: Whether a task has returned it. Its arrays are then loaded as writable.
             file_bytes: The size from which the value becomes a file.
             classes: Shared by the values of one map or chunk, so that a class is pickled by value once for all.
 
@@ -89,7 +98,7 @@ class Packer:
             return Packed(body, PAYLOAD_BYTES + len(body))
         output = _Output()
         pickler = _Pickler(output, is_argument, output.take_buffer)
-        pickler.classes = classes
+        pickler.classes, pickler.is_result = classes, is_result
         pickler.run(value)
         kept = tuple(pickler.kept)
         handles = [one._handle for one in kept]
@@ -234,6 +243,7 @@ class _Pickler(ByValuePickler):
         cast("Any", super()).__init__(output, protocol=5, buffer_callback=take_buffer)
         self.kept: list[Kept[Any]] = []
         self.classes: Classes | None = None
+        self.is_result = self._has_code = False
         self._is_argument = is_argument
         self._sharing: ArraySharing | None = None
 
@@ -252,6 +262,13 @@ class _Pickler(ByValuePickler):
             self._sharing = obj
         elif self._sharing is not None and (array := self._sharing.reduce(obj)) is not None:
             return array
+        if self.is_result:
+            if obj is os.environ and not self._has_code:  # the task has returned it, and not code that mentions it
+                return dict, (dict(os.environ),)
+            if (array := reduce_writable(obj)) is not None:
+                return array
+        if (by_name := reduce_process_wide(obj)) is not None:
+            return by_name
         if self.classes and isinstance(obj, type) and obj in self.classes:
             return _class, self.classes[obj]
         if type(obj) is CodeType:
@@ -267,6 +284,7 @@ class _Pickler(ByValuePickler):
         if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
             refuse_detached(obj, Actor)
         reduced: Any = reduce_table(obj) or reduce_cached(obj) or cast("Any", super()).reducer_override(obj)
+        self._has_code |= type(obj) is FunctionType and reduced is not NotImplemented
         if isinstance(obj, type) and reduced is not NotImplemented and len(reduced) == 6:  # a class, by value
             if self.classes is not None and len(pickled := _pickled(obj)) < FILE_BYTES:
                 return _class, self.classes.setdefault(obj, (next(_serials), pickled))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -19,14 +18,13 @@ import zlib
 
 from .execution import Worker
 from .files import Files
+from .folders import MEMORY_FOLDER, make_folder, remove_abandoned, remove_folder
 from .process_worker import ProcessWorker
 from .worker_main import Setup
 
 IDLE_SECONDS = 60.0
 EXIT_SECONDS = 2.0
 """How long a worker may be idle, and how long it then has to exit before it is killed."""
-
-MEMORY_FOLDER = "/dev/shm"
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",
@@ -51,6 +49,7 @@ class WorkerPool:
         self.lineage = ""
         """The cluster's lineage id, used as the workers' hash seed: it is random, and equal on all members."""
         self._folders: list[str] = []
+        self._folder_locks: list[int] = []
         self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.lineage)))
         self._lock = threading.Lock()
         self._servers: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
@@ -117,7 +116,9 @@ class WorkerPool:
             while process.poll() is None:  # noqa: ASYNC110 (no thread can be started while the interpreter exits)
                 await asyncio.sleep(0.005)
         for folder in self._folders:
-            shutil.rmtree(folder, ignore_errors=True)
+            remove_folder(folder)
+        while self._folder_locks:
+            os.close(self._folder_locks.pop())
 
     def _retire(self, worker: ProcessWorker) -> None:
         self._idle.pop(worker).cancel()
@@ -156,7 +157,10 @@ class WorkerPool:
     def _make_folders(self) -> None:
         for parent in (MEMORY_FOLDER, self._data_dir):
             with contextlib.suppress(OSError):
-                self._folders.append(os.path.abspath(tempfile.mkdtemp(prefix="ringcast-tasks-", dir=parent)))
+                remove_abandoned(parent or tempfile.gettempdir())
+                folder, lock = make_folder(parent)
+                self._folders.append(folder)
+                self._folder_locks.append(lock)
         if not self._folders:
             raise PermissionError("tasks need a writable folder: set TMPDIR, or give the node a data_dir")
 

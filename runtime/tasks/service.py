@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
 
 from .capacity import TASKS, Hello
+from .folders import remove_abandoned
 from .hardware import hardware
 from .kept import fetchers
 from .relay import Relay, through_members
@@ -49,6 +50,7 @@ class TaskService:
         self.features = {} if trust.is_limited else {TASKS: self._hello.summary}
         calls.verbs["tasks.deliver"] = self._deliver
         fetchers[self] = None
+        remove_abandoned()
 
     @property
     def is_current(self) -> bool:

@@ -15,9 +15,10 @@ from ...actors.supervision import Backoff
 from .backlog import PREFER_SECONDS, Backlog, Chunk, Lane
 from .capacity import Demand, Resources
 from .channels import Channels
+from .dask_pool import DiskShuffles
 from .dispatcher import Packing
 from .execution import Refused
-from .jobs import Failed, Job, Payload, Sink, Span
+from .jobs import Failed, Job, Payload, Sink, Span, TaskOptions
 from .orders import Orders
 from .packing import Packer
 from .plain import Plain
@@ -52,7 +53,7 @@ class Submitter:
         """Register the handlers of runners' messages."""
         self._channels, self._roster, self._transfers = channels, roster, transfers
         self._packer, self._plain, self._log = packer, plain, host.log
-        self._orders = Orders(packer, transfers)
+        self._orders = Orders(packer, transfers, DiskShuffles(self._able))
         self.packing: Packing = self._orders
         self.loop, self.task_bytes = host.loop, task_bytes
         self.listeners: dict[Callable[[], None], None] = {}
@@ -104,6 +105,9 @@ class Submitter:
         """Retry or fail the tasks that were on a node that is gone."""
         self.backlog.forget(node)
         self._orders.forget(node)
+        for lane in self.backlog.lanes.values():
+            if lane.demand.only == node:  # at once, as the node may return without its files
+                self._fail_stranded(lane)
         for key in [key for key in reversed(self.chunks) if key[0] == node]:
             for span in reversed(self.chunks.pop(key).spans):
                 what = f"task {span.job.name} was on node {node}, which has left or was lost; {_no_retry(span)}"
@@ -137,9 +141,13 @@ class Submitter:
         if job.demand is None:
             options = job.options
             needs = Resources(0, options.memory, 1) if job.is_async else Resources(options.slots, options.memory)
-            only = self._roster.me if options.is_local else None
+            only = self._roster.me if options.is_local else options.node
             job.demand = Demand(needs, options.labels, only, not job.is_declared)
         return job.demand
+
+    def _able(self, options: TaskOptions) -> list[str]:
+        """Return the members that can run a function with these options, this node first."""
+        return sorted(self.backlog.able(self._demand(Job("", options))), key=self._roster.me.__ne__)
 
     def _queue(self, span: Span, now: float, *, is_first: bool = False) -> None:
         if self.stopped is not None:
@@ -201,7 +209,9 @@ class Submitter:
     def _check_unwanted(self, lane: Lane, now: float) -> None:
         """Fail tasks that every suitable member refuses, and warn about tasks that no member suits."""
         backlog = self.backlog
-        if backlog.is_refused(lane.demand):
+        if lane.demand.only not in (None, self._roster.me, *backlog.capacities):
+            self._fail_stranded(lane)
+        elif backlog.is_refused(lane.demand):
             for span in backlog.remove(lane):
                 what = f"task {span.job.name} cannot run: without pickle, nodes run only functions declared with @task"
                 span.fail(next(iter(span.refusals.values())) if span.refusals else NotAllowed(what))
@@ -213,6 +223,12 @@ class Submitter:
                 "missing": backlog.missing(lane.demand),
             }
             self._log.warning("tasks wait for a node that can run them", **fields)
+
+    def _fail_stranded(self, lane: Lane) -> None:
+        node = lane.demand.only
+        for span in self.backlog.remove(lane):
+            what = f"task {span.job.name} needs the files of a shuffle on node {node}, which has left or was lost"
+            span.fail(Unreachable(what, certainty=NOT_SENT, method=span.job.name, node=node))
 
     # ---- chunks ----------------------------------------------------------------------------------
 

@@ -34,6 +34,7 @@ from .execution import (
     load_function,
 )
 from .files import Files
+from .folders import leave_shuffles_to
 from .functions import differs
 from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
 from .packing import Packer
@@ -91,6 +92,7 @@ class WorkerMain:
             self._data.sendall(framed(os.getpid()))
             while True:
                 self._run(*self._next_order())
+                leave_shuffles_to(setup.folders[-1])
 
     def _receive(self) -> Any:
         return pickle.loads(self._input.read(int.from_bytes(self._input.read(LENGTH_BYTES))))

@@ -93,3 +93,35 @@ def test_a_failed_start_leaves_no_thread(pool: Executor) -> None:
         with pytest.raises(ConfigError):
             Executor(discovery=[], **options)
     assert [thread.name for thread in threading.enumerate()].count("ringcast-executor") == 1
+
+
+def test_shutdown_runs_all_items_of_a_map_that_nobody_reads(
+    pool: Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def convert(number: int) -> bytes:
+        (tmp_path / str(number)).touch()
+        return bytes(1000)
+
+    monkeypatch.setattr(pool._dispatcher, "task_bytes", 20_000)
+    with pool.node.executor() as executor:
+        executor.map(convert, iter(range(500)))
+        read_later = executor.map(bytes, iter([1000] * 100))
+    assert (len(list(tmp_path.iterdir())), len(list(read_later))) == (500, 100)
+    (executor := pool.node.executor()).map(convert, iter(range(500, 700)))
+    read_meanwhile = executor.map(work.echo, iter(range(500)))
+    executor.shutdown(wait=False)
+    assert list(read_meanwhile) == list(range(500))
+    while not (tmp_path / "699").exists():
+        time.sleep(0.005)
+
+
+def test_shutdown_raises_if_an_unread_map_is_cut_short(pool: Executor, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool._dispatcher, "task_bytes", 20_000)
+    endless = (executor := pool.node.executor()).map(bytes, itertools.repeat(1000))
+    for step in (executor.shutdown, lambda: list(endless)):
+        with pytest.raises(RuntimeError, match="map of builtins:bytes had read all items"):
+            step()
+    (executor := pool.node.executor()).map(work.echo, map(work.fail_on_three, range(9)))
+    with pytest.raises(RuntimeError, match="after 3 items: KeyError"):
+        executor.shutdown()
+    executor.shutdown()

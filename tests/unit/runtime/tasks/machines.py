@@ -1,0 +1,56 @@
+"""Nodes in other processes, each with its own working folder, temporary folder and environment, as machines have."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ringcast import Executor, NodeConfig, Seeds
+from tests.unit.runtime.places import new_cluster
+
+NODE = """
+import sys, ringcast
+config = ringcast.NodeConfig(task_slots=int(sys.argv[2]), profile="wan")
+with ringcast.Executor(cluster=sys.argv[1], discovery=[], labels={"place": "far"}, config=config) as pool:
+    print(pool.node.id, pool.node.address, flush=True)
+    sys.stdin.read()
+"""
+
+
+@dataclass(frozen=True)
+class Machine:
+    cluster: str
+    node: str
+    address: str
+    folder: Path
+    process: subprocess.Popen[str]
+
+    def executor(self, task_slots: int = 0, **options: Any) -> Executor:
+        """Join the machine's cluster from this process."""
+        config = NodeConfig(task_slots=task_slots, profile="wan")
+        return Executor(cluster=self.cluster, discovery=[Seeds([self.address])], hosts=[], config=config, **options)
+
+
+@contextlib.contextmanager
+def machine(folder: Path, slots: int = 1, **variables: str) -> Iterator[Machine]:
+    (folder / "tmp").mkdir(parents=True)
+    cluster, environment = new_cluster(), {**os.environ, "TMPDIR": str(folder / "tmp"), **variables}
+    command = [sys.executable, "-c", NODE, cluster, str(slots)]
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=folder, env=environment, text=True, **pipes) as process:
+        assert process.stdout is not None
+        node, address = process.stdout.readline().split()
+        yield Machine(cluster, node, address, folder, process)
+
+
+def script(text: str) -> dict[str, Any]:
+    """Return the globals of a script or a notebook with this text."""
+    namespace: dict[str, Any] = {"__name__": "__main__"}
+    exec(text, namespace)
+    return namespace
