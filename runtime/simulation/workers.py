@@ -163,13 +163,16 @@ class VirtualWorker:
 class VirtualPool:
     """The substitute for `WorkerPool`. A story can kill the workers in `busy`."""
 
+    has_processes = False
+    """Functions are called in the node's own process, so no modules are sent."""
+
     def __init__(self, world: World, node: str, data_dir: str | None) -> None:
         """Start without workers."""
         self.files = VirtualFiles()
         self.busy: list[VirtualWorker] = []
         self._world, self._packer = world, Packer(node, self.files, detached_ref)
 
-    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False) -> VirtualWorker:
+    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False, scope: object = None) -> VirtualWorker:
         """Return a new worker."""
         self.busy.append(VirtualWorker(self._world, self._packer))
         return self.busy[-1]
