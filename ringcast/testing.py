@@ -37,16 +37,19 @@ from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
 from .actors.supervisor import SupervisorT
 from .discovery.member import Event, Member, View
+from .runtime.clients.client import Client
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
 from .runtime.simulation import Network, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
-from .runtime.simulation.simulation import LIMIT
+from .runtime.simulation.checks.store import HEALTHY, Weather
+from .runtime.simulation.simulation import LIMIT, PORT
 from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
 from .security.variables import variable
 
 __all__ = [
     "Cluster",
+    "ClusterClient",
     "ClusterNode",
     "Network",
     "ProcessGone",
@@ -93,6 +96,11 @@ class ClusterNode:
     def is_paused(self) -> bool:
         """Whether the node's process is paused."""
         return self.is_running and self._sim.process(self.name).is_paused
+
+    @property
+    def starts(self) -> int:
+        """How often the node was started, which tells its processes apart."""
+        return self._sim.machine(self.name).processes
 
     @property
     def has_lease(self) -> bool:
@@ -190,13 +198,80 @@ class ClusterNode:
         return ForwardingCaller(self.node, self._sim.process(self.name))
 
 
+class ClusterClient:
+    """A `Client` of a simulated cluster, in a process on its own machine. Get one from `Cluster.client`.
+
+    Attributes:
+        name: The name of its machine.
+        client: The underlying `Client`, for inspection. Use `run` to call its methods.
+    """
+
+    def __init__(self, sim: Simulation, name: str, client: Client) -> None:
+        """Represent the connected `client` on the machine `name`."""
+        self._sim = sim
+        self._process = sim.process(name)
+        self._forwarder = ForwardingCaller(client, self._process)
+        self.name = name
+        self.client = client
+
+    def __repr__(self) -> str:
+        """Show the name and whether it runs."""
+        return f"<{self.name}, {'running' if self.is_running else 'not running'}>"
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the client's process exists, even if it is paused."""
+        return not self._process.has_ended
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the client's process is paused."""
+        return self.is_running and self._process.is_paused
+
+    @property
+    def dead_letters(self) -> DeadLetters:
+        """This client's record of `tell` messages that were not handled."""
+        return self.client.dead_letters
+
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
+        """Return a ref to a keyed actor whose calls go through this client; see `Client.ref`."""
+        return self._forwarder.wrap_refs(self.client.ref(cls, key))
+
+    async def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+        """Run `work` in this client's process and return its result.
+
+        Raises:
+            ProcessGone: If the process ends first.
+        """
+        return cast(T, await self._forwarder.do(lambda: work(self.client)))
+
+    async def close(self) -> None:
+        """Disconnect the client and end its process. Safe to call more than once."""
+        if self.is_running:
+            self._process.resume()
+            await self.run(lambda client: client.close())
+            self._sim.kill(self.name)
+
+
+Party = ClusterNode | ClusterClient | int
+"""What a fault can hit: a node, its index, or a client."""
+
+
 class Cluster:
-    """A simulated cluster, with methods that inject faults. Faults take effect at once."""
+    """A simulated cluster, with methods that inject faults. Faults take effect at once.
+
+    Attributes:
+        nodes: All nodes, running or not.
+        clients: All clients, running or not.
+        sim: The simulation, which has the nodes' `log` and the `network`.
+    """
 
     def __init__(self, sim: Simulation, count: int, options: dict[str, Any]) -> None:
         """Prepare `count` nodes without starting them."""
         self.sim = sim
         self.nodes = [ClusterNode(sim, f"node-{number}", options) for number in range(count)]
+        self.clients: list[ClusterClient] = []
+        self._options = options
 
     def __len__(self) -> int:
         """Return how many nodes there are, running or not."""
@@ -236,26 +311,55 @@ class Cluster:
                 return node
         raise LookupError(f"{ref!r} belongs to node {owner}, which does not run any more: wait with settled()")
 
+    async def add(self, **options: Any) -> ClusterNode:
+        """Start one more node on a new machine, and return it once it is a member.
+
+        Args:
+            options: `Node` arguments that override the cluster's at each start of this node.
+        """
+        node = ClusterNode(self.sim, f"node-{len(self.nodes)}", self._options | options)
+        self.nodes.append(node)
+        await self.start(node)
+        return node
+
+    async def client(self, *nodes: ClusterNode | int, **options: Any) -> ClusterClient:
+        """Connect a client from a new machine. The test needs ``@simulated(tls=True)``.
+
+        Args:
+            nodes: The nodes that it may connect to; by default all that the cluster has now.
+            options: Arguments for `Client`, such as ``ask_timeout=1``.
+
+        Raises:
+            ConfigError: If the simulation has no TLS.
+            Unreachable: If none of the nodes answers.
+        """
+        names = [self._named(node) for node in nodes or self.nodes]
+        addresses = [f"{self.sim.machine(name).ip}:{PORT}" for name in names]
+        name = f"client-{sum(name.startswith('client-') for name in self.sim.machines)}"
+        client = await self.sim.connect(name, addresses, **options)
+        self.clients.append(made := ClusterClient(self.sim, name, client))
+        return made
+
     # ---- faults --------------------------------------------------------------------------------------
 
-    async def kill(self, node: ClusterNode | int) -> None:
-        """End a node's process at once (SIGKILL); its peers see its connections close."""
+    async def kill(self, node: Party) -> None:
+        """End a node's or client's process at once (SIGKILL); its peers see its connections close."""
         self.sim.kill(self._named(node))
 
-    async def power_off(self, node: ClusterNode | int) -> None:
-        """Cut the power of a node's machine; its peers see no connection close."""
+    async def power_off(self, node: Party) -> None:
+        """Cut the power of a node's or client's machine; its peers see no connection close."""
         self.sim.power_off(self._named(node))
 
-    async def pause(self, node: ClusterNode | int) -> None:
-        """Stop a node's process (SIGSTOP), until `resume`."""
+    async def pause(self, node: Party) -> None:
+        """Stop a node's or client's process (SIGSTOP), until `resume`."""
         self.sim.pause(self._named(node))
 
-    async def resume(self, node: ClusterNode | int) -> None:
-        """Continue a node's paused process (SIGCONT)."""
+    async def resume(self, node: Party) -> None:
+        """Continue a paused process (SIGCONT)."""
         self.sim.resume(self._named(node))
 
-    async def block(self, node: ClusterNode | int, seconds: float) -> None:
-        """Block a node's application loop for `seconds`; its membership thread keeps running."""
+    async def block(self, node: Party, seconds: float) -> None:
+        """Block an application loop for `seconds`; a node's membership thread keeps running."""
         self.sim.stall(self._named(node), seconds)
 
     async def leave(self, node: ClusterNode | int) -> None:
@@ -273,19 +377,69 @@ class Cluster:
         usual = self.nodes[[node.name for node in self.nodes].index(name)]._options
         await self.sim.start(name, **(usual | options))
 
-    async def partition(self, *sides: Collection[ClusterNode | int]) -> None:
-        """Cut all paths between nodes on different sides. Unlisted nodes join the last side."""
+    async def partition(self, *sides: Collection[Party]) -> None:
+        """Cut all paths between different sides. Unlisted nodes and clients join the last side."""
         self.sim.partition(*([self._named(node) for node in side] for side in sides))
 
-    async def cut(self, source: ClusterNode | int, target: ClusterNode | int) -> None:
+    async def cut(self, source: Party, target: Party) -> None:
         """Drop all packets from `source` to `target`; the other direction is unaffected."""
         self.sim.cut(self._named(source), self._named(target))
+
+    async def degrade(self, source: Party, target: Party, quality: Quality) -> None:
+        """Delay or lose packets from `source` to `target` until `heal`; the other direction is unaffected."""
+        self.sim.network.set_path(self.sim.machine(self._named(source)), self.sim.machine(self._named(target)), quality)
+
+    async def reset(self, one: Party, other: Party) -> None:
+        """Reset the connections between two machines, as a proxy or firewall may. They can connect again at once."""
+        self.sim.reset(self._named(one), self._named(other))
 
     async def heal(self) -> None:
         """Restore all network paths."""
         self.sim.heal()
 
+    async def degrade_store(self, *, delay: float = 0.0, refuses: float = 0.0, unanswered: float = 0.0) -> None:
+        """Make the cluster's simulated store slow or unreliable, until `heal_store` or the next call.
+
+        Args:
+            delay: The longest time that an operation takes, in seconds.
+            refuses: The probability that an operation fails without effect; 1 is an outage.
+            unanswered: The probability that a write gets no answer. Half of such writes have taken effect, a quarter
+                do so up to 4 s later, and the rest never.
+
+        Raises:
+            ValueError: If a number is out of range.
+        """
+        if not (delay >= 0 and 0 <= refuses <= 1 and 0 <= unanswered <= 1):
+            raise ValueError(
+                f"degrade_store({delay=}, {refuses=}, {unanswered=}): delay takes seconds, and the others take a "
+                f"probability from 0 to 1"
+            )
+        self.sim.store.weather = Weather(delay, refuses, unanswered)
+
+    async def heal_store(self) -> None:
+        """Make the store answer at once and reliably again."""
+        self.sim.store.weather = HEALTHY
+
     # ---- inspection ----------------------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """Virtual seconds since the test began. Unlike the machines' clocks, it is the same in every process."""
+        return self.sim.now
+
+    def here(self) -> ClusterNode | ClusterClient:
+        """Return the node or client whose process runs the calling code, such as an actor's handler.
+
+        Raises:
+            LookupError: If the test itself calls it.
+        """
+        loop = self.sim.world.current
+        name = None if loop is None else loop.process.machine.name
+        parties: list[ClusterNode | ClusterClient] = [*self.nodes, *self.clients]
+        for party in parties:
+            if party.name == name:
+                return party
+        raise LookupError("here() was called outside the cluster's processes: call it in an actor, or inside run(…)")
 
     async def until(self, condition: Callable[[], bool], within: float, what: str) -> float:
         """Poll `condition` every 50 ms until it is true; return the virtual seconds waited.
@@ -328,13 +482,13 @@ class Cluster:
             raise ProcessGone("no node of the cluster runs")
         return self.running[0]
 
-    def _named(self, node: ClusterNode | int) -> str:
-        return node.name if isinstance(node, ClusterNode) else self.nodes[node].name
+    def _named(self, party: Party) -> str:
+        return party.name if isinstance(party, (ClusterNode, ClusterClient)) else self.nodes[party].name
 
 
 @asynccontextmanager
 async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
-    """Start a cluster in the running simulation. The nodes leave when the block ends.
+    """Start a cluster in the running simulation. When the block ends, its clients close and its nodes leave.
 
     Args:
         count: The number of nodes.
@@ -354,6 +508,9 @@ async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
     await made.settled()
     yield made
     await made.heal()
+    await made.heal_store()
+    for client in made.clients:
+        await client.close()
     for node in made.nodes:
         if node.is_paused:
             await made.resume(node)

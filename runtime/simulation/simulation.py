@@ -35,6 +35,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol, TypeVar
 
+from ringcast.errors import ConfigError
+
 from ...discovery.agreement.lineage import LineageState
 from ...discovery.agreement.quorum import is_quorum
 from ...discovery.member import View
@@ -42,9 +44,10 @@ from ...discovery.partitions.table import PARTITIONS
 from ...discovery.profile import LAN, Profile
 from ...security.secret import Key, Secret
 from ..activation.cell import Cell
+from ..clients.client import Client
 from ..node.node import Node
-from ..stores import MemoryStore
 from . import substitutes
+from .checks.store import HEALTHY, SimulatedStore
 from .machine import Clock, Machine, Process, ProcessGone, discard_tasks
 from .multicast import MulticastGroup, MulticastSource
 from .network import Network
@@ -159,7 +162,7 @@ class Simulation:
         network: The network, whose `quality` may be changed at any time.
         machines: The machines by name, in order of creation.
         observers: The receivers of the nodes' events.
-        log: The latest log entries of all nodes.
+        log: The log entries of all nodes: the latest 2,000, or all with `keeps_log`.
         store: The store of durable actors, which outlives every process.
         errors: The uncaught exceptions that the loops have reported.
     """
@@ -174,6 +177,7 @@ class Simulation:
         observers: Iterable[Observer] = (),
         modules: Iterable[str] = (),
         keeps_trace: bool = False,
+        keeps_log: bool = False,
     ) -> None:
         """Create a simulation without machines.
 
@@ -187,6 +191,7 @@ class Simulation:
             modules: Names of further modules that get simulated time, randomness and sockets. Modules of ringcast and
                 modules that define actors always do.
             keeps_trace: Whether `world.trace.entries` keeps every entry.
+            keeps_log: Whether `log` keeps every entry.
         """
         self.seed = seed
         self.world = World(seed, keeps_trace=keeps_trace)
@@ -194,10 +199,10 @@ class Simulation:
         self.rng = self.world.random("story")
         self.machines: dict[str, Machine] = {}
         self.observers: list[Observer] = list(observers)
-        self.log: deque[LogEntry] = deque(maxlen=LOG_MAX)
+        self.log: deque[LogEntry] = deque(maxlen=None if keeps_log else LOG_MAX)
         self.errors: list[str] = []
         self.ether = MulticastGroup(self.network)
-        self.store = MemoryStore("simulated")
+        self.store = SimulatedStore(self.world, seed, HEALTHY)
         self._nodes: dict[str, SimulatedNode] = {}
         self._drifts = drifts
         self._tls = tls
@@ -356,6 +361,37 @@ class Simulation:
 
         await process.spawn(begin())
         return self._nodes[name]
+
+    async def connect(self, name: str, nodes: Iterable[str], **options: Any) -> Client:
+        """Start a client on an idle machine, and return the client once it is connected.
+
+        Args:
+            name: The machine's name.
+            nodes: The addresses of the nodes that it may connect to.
+            options: Arguments for `Client`; they override the simulation's defaults.
+
+        Raises:
+            ConfigError: If the simulation has no TLS.
+        """
+        if not self._tls:
+            raise ConfigError(
+                "a client needs TLS, which this simulation does not use: write @simulated(tls=True), or "
+                "run(main, tls=True)"
+            )
+        process = self.machine(name).boot()
+        self._substitutes.install()
+        identity: dict[str, Any] = {} if "credential" in options else {"cluster": "simulated", "secret": SECRET}
+
+        async def begin() -> Client:
+            client = Client(list(nodes), **(identity | options))
+            await client.start()
+            return client
+
+        try:
+            return await process.spawn(begin())
+        except BaseException:
+            self.kill(name)
+            raise
 
     async def stop(self, name: str) -> None:
         """Make a node leave and end its process. Leaked sockets and tasks fail the simulation."""

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
 from ...actors.verbs import tell
+from ..clients.client import Client
 from ..node.node import Node
 from .machine import Process
 
@@ -30,8 +31,8 @@ class Answer(asyncio.Future[Any]):
 class ForwardingCaller:
     """The `Caller` of a story's refs, which forwards every operation to a node's process."""
 
-    def __init__(self, node: Node, process: Process) -> None:
-        """Forward calls to `node`, which runs in `process`."""
+    def __init__(self, node: Node | Client, process: Process) -> None:
+        """Forward calls to a node or client, which runs in `process`."""
         self._node = node
         self._process = process
 

@@ -6,6 +6,7 @@ With `is_kept` all entries are retained, so two diverging runs can be compared.
 
 from __future__ import annotations
 
+import marshal
 from asyncio import Handle
 from functools import partial
 from hashlib import blake2b
@@ -15,7 +16,7 @@ from zlib import crc32
 CHUNK = 2048
 """Entries that are hashed at a time."""
 
-Entry = tuple[float, str, object]
+Entry = tuple[float, str, str | int]
 """The world time, a loop's name or an address, and a callback's name or a packet's checksum."""
 
 
@@ -53,7 +54,7 @@ class Trace:
 
     def _hash_pending(self) -> None:
         fresh = self.entries[self._hashed :]
-        self._hash.update(repr(fresh).encode())
+        self._hash.update(marshal.dumps(fresh, 2))  # later versions also encode which objects are shared
         self.count += len(fresh)
         if self.is_kept:
             self._hashed = len(self.entries)

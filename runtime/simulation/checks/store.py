@@ -17,7 +17,7 @@ from ...stores import Claim, Claimed, MemoryStore, Outcome, Told, Write, Written
 from ..world import World
 from .checkers import Checker
 
-__all__ = ["Rows", "SimulatedStore", "Weather"]
+__all__ = ["HEALTHY", "Rows", "SimulatedStore", "Weather"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +38,17 @@ class Weather:
     late: float = 4.0
 
 
+HEALTHY = Weather(delay=0.0)
+"""The settings of a store that answers at once and never fails."""
+
+
 class SimulatedStore(MemoryStore):
     """A `Store` with injected faults, which all nodes of a simulation share."""
 
-    def __init__(self, world: World, seed: int | str) -> None:
-        """Create an empty store without faults."""
+    def __init__(self, world: World, seed: int | str, weather: Weather | None = None) -> None:
+        """Create an empty store, by default with short delays and no faults."""
         super().__init__("simulated")
-        self.weather = Weather()
+        self.weather = weather or Weather()
         self.rows = Rows()
         self._world = world
         self._rng = random.Random(f"{seed} store")
@@ -113,7 +117,8 @@ class SimulatedStore(MemoryStore):
 
     async def _reach(self) -> None:
         """Wait for a random delay, apply the late writes that are due, and possibly fail."""
-        await asyncio.sleep(self._rng.uniform(0, self.weather.delay))
+        if self.weather.delay:
+            await asyncio.sleep(self._rng.uniform(0, self.weather.delay))
         arrived = [write for at, write in self._in_flight if at <= self._world.now]
         self._in_flight = [(at, write) for at, write in self._in_flight if at > self._world.now]
         for write in arrived:
