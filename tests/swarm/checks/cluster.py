@@ -1,0 +1,50 @@
+"""Checks of the cluster as a whole: it comes to rest, leaves nothing behind, and has nothing to complain of."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from ..record import record
+from ..switches import HARSH
+from .promises import Violation
+
+LEAVE = 25.0
+"""Seconds for a leave. The workload's turns end well before, and `drain_timeout` does not."""
+
+PLANNED = re.compile("Planned|too many restarts|GeneratorExit")
+OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
+
+
+def rest() -> Iterator[Violation]:
+    for (process, activity), count in record.unfinished.items():
+        if count and process not in record.gone:
+            yield Violation(f"never-ends:{activity}", f"{count} on {process}")
+    for what in record.survey.unanswered:
+        yield Violation("no-answer", what)
+    for what in record.survey.slowed:
+        yield Violation("credit-leak", what)
+    for gauge, value in record.survey.gauges.items():
+        if value:
+            yield Violation(f"gauge:{gauge.partition(' ')[0]}", f"{gauge} is {value}")
+    for process, began in record.leaving.items():
+        if record.gone[process] - began > LEAVE:
+            yield Violation("slow-leave", f"{process} from {began:.3f} to {record.gone[process]:.3f}")
+
+
+def errors() -> Iterator[Violation]:
+    sim = record.cluster.sim
+    for process, activity in record.outliving:
+        yield Violation(f"outlives-node:{activity}", process)
+    for where, error in record.surprises:
+        yield Violation(f"surprise:{where.partition(' ')[0]}:{type(error).__name__}", f"{where}: {error!r}")
+    for text in sim.errors:
+        case = "left-behind" if "left behind" in text else text.strip().splitlines()[-1].partition(":")[0][-30:]
+        yield Violation(f"uncaught:{case}", text[:200] + text[200:][-900:])
+    may_fail_to_save = record.had("store", *HARSH)
+    for entry in sim.log:
+        if entry.level not in ("error", "critical"):
+            continue
+        text = str(entry)
+        if not PLANNED.search(text) and not (may_fail_to_save and OF_THE_STORE.search(text)):
+            yield Violation(f"error-logged:{entry.event[:40].replace(' ', '-')}", text)

@@ -1,0 +1,82 @@
+"""The promises of the manual that the swarm checks, by the name of their violation."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+PROMISES = {
+    # calls
+    "payload": "Arguments arrive as they were sent.",
+    "wrong-reply": "A caller gets the reply to its own call.",
+    "reply-without-run": "A reply comes from the handler.",
+    "ran-twice": "An ask without a key, a tell and a stream run at most once.",
+    "key-ran-twice": "A repeated ask with a key gets the first reply while the activation lasts.",
+    "not-sent-ran": "After NOT_SENT the handler has not run, and will not.",
+    "late": "A call ends by its timeout.",
+    "early-timeout": "A timeout never fires early.",
+    "node-stopped": "Only a node that leaves raises NodeStopped.",
+    "live-actor-stopped": "ActorStopped means that the actor was stopped or could not start.",
+    "cancelled-by-nobody": "A caller sees CancelledError only if it was cancelled.",
+    "order": "One sender's messages to one actor start in order, unless the actor moves.",
+    "tell-vanished": "A dropped tell is a dead letter, unless it was lost with a node.",
+    "turns-overlap": "A turn runs alone; read_only ones run only beside each other.",
+    "turn-after-stop": "No handler starts after on_stop.",
+    "stream": "A stream gives all its items in order, or raises.",
+    "generator-left-open": "A stream that has ended has its generator closed.",
+    # durable state
+    "save-lost": "Changed state is saved before the reply is sent.",
+    "saved-twice": "A turn is saved at most once.",
+    "failure-saved": "A turn that raised or was refused leaves no change.",
+    "tell-without-save": "A durable turn's tells take effect only after its save.",
+    "tell-after-save-lost": "Without a crash, a saved turn's tells take effect.",
+    "reminder-count": "The turn of a saved reminder is saved exactly once.",
+    "reminder-stopped": "A repeating reminder goes on after every fault.",
+    "store-fence": "Only the latest activation saves, and no write is applied twice.",
+    # supervision
+    "child-count": "A child runs exactly once until it is removed, and not afterwards.",
+    "watcher-not-told": "A watcher learns that the actor has ended.",
+    "watcher-told-twice": "A watcher is told once, unless its node fails.",
+    "watcher-told-of-living": "Restarts, moves and idleness are not ends.",
+    # shared objects
+    "item-lost": "An item that was put is handled, or put aside after its last try.",
+    "item-twice": "An item is done once, unless its taker is lost.",
+    "item-refused-but-taken": "After NOT_SENT an item is not in the queue.",
+    "item-early": "An item is not taken before its delay has passed.",
+    "item-tries": "An item gets all its tries, and no more.",
+    "item-left-waiting": "Takers empty the queue.",
+    "message-lost": "A kept topic's cursor gets every message.",
+    "message-refused-but-received": "After NOT_SENT a message is not in the topic.",
+    "message-order": "Messages with one key are handled in order.",
+    "update-count": "A dict applies an answered update once, and a refused one never.",
+    "stale-lookup": "A dict's reader sees every update that was answered before.",
+    "too-many-holders": "A lock has one holder and a semaphore its places, unless a holder is frozen.",
+    "fence": "Each holder's fence is higher than every earlier one.",
+    "lock-lost": "A holder loses its lock only with its node's lease.",
+    # the cluster
+    "never-ends": "Every operation ends once the faults have healed.",
+    "no-answer": "After the faults, every actor and shared object answers.",
+    "credit-leak": "An idle actor takes tells without making their sender wait.",
+    "gauge": "A cluster at rest has no calls, streams or hand-offs under way.",
+    "slow-leave": "A node leaves as soon as its turns have ended.",
+    "outlives-node": "Serving and subscribing end when the node leaves.",
+    "surprise": "Operations raise only the errors that the manual names.",
+    "error-logged": "Nothing is logged as an error but the failures that were planned.",
+    "uncaught": "No exception goes uncaught, and a node that has left has no sockets or tasks.",
+    "story": "After the faults, the nodes form one cluster.",
+}
+
+
+@dataclass(frozen=True)
+class Violation:
+    """A broken promise.
+
+    Attributes:
+        kind: A key of `PROMISES`, perhaps followed by a colon and words that tell its cases apart.
+        evidence: What the record shows.
+    """
+
+    kind: str
+    evidence: object
+
+    def __post_init__(self) -> None:
+        assert self.kind.partition(":")[0] in PROMISES, self.kind

@@ -1,0 +1,92 @@
+"""Checks of the queue, the kept topic, the dict and the locks."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+from ringcast import LockLost
+
+from ..record import Hold, Publication, record
+from ..workload.shared import TRIES
+from .promises import Violation
+
+CLOCKS_APART = 1.5
+"""Seconds by which the wall clocks of two simulated machines can differ."""
+
+
+def queue() -> Iterator[Violation]:
+    # A node that leaves while the store fails cannot report what it has done.
+    loses_takers = record.was_harsh or (record.had("leave") and record.had("store"))
+    for job in record.puts.values():
+        if job.is_ok and not job.done and not job.is_put_aside:
+            yield Violation("item-lost", job)
+        if job.is_refused and job.taken and not job.is_repeated:
+            yield Violation("item-refused-but-taken", job)
+        if job.taken and job.taken[0][0] < job.sent + job.delay - CLOCKS_APART:
+            yield Violation("item-early", job)
+        if job.done > 1 and not loses_takers:
+            yield Violation("item-twice", job)
+        if (job.raised > TRIES or (job.is_put_aside and job.raised < TRIES)) and not loses_takers:
+            yield Violation("item-tries", job)
+    if record.survey.waiting:
+        yield Violation("item-left-waiting", f"{record.survey.waiting} items")
+
+
+def topic() -> Iterator[Violation]:
+    published: defaultdict[str, list[Publication]] = defaultdict(list)
+    for message in record.publications.values():
+        if message.is_ok and not message.received:
+            yield Violation("message-lost", message)
+        if message.is_refused and message.received:
+            yield Violation("message-refused-but-received", message)
+        if message.is_ok and message.received:
+            published[message.process].append(message)
+    for messages in published.values():
+        for first, second in itertools.pairwise(messages):
+            if second.received[0] < first.received[0]:
+                yield Violation("message-order", f"{first}, overtaken by {second}")
+
+
+def dictionary() -> Iterator[Violation]:
+    counts = {key: Counter(ids) for key, ids in record.survey.lists.items()}
+    for update in record.updates if counts else ():
+        count = counts[update.key][update.id]
+        if not update.is_ok <= count <= (not update.is_refused):
+            yield Violation("update-count", f"{count} times: {update}")
+    for lookup in record.lookups:
+        answered = (one for one in record.updates if one.is_ok and one.ended is not None and one.ended < lookup.sent)
+        missed = [one for one in answered if one.key == lookup.key and one.id not in lookup.found]
+        if lookup.is_ok and missed:
+            yield Violation("stale-lookup", f"{lookup} misses {missed[0]}")
+
+
+def locks() -> Iterator[Violation]:
+    holders: defaultdict[str, list[tuple[float, Hold]]] = defaultdict(list)
+    for hold in record.holds:
+        if isinstance(hold.outcome, LockLost) and not record.was_harsh and hold.process not in record.leaving:
+            yield Violation("lock-lost", hold)
+        # A frozen holder may enter late, and run on beside the next.
+        if hold.entered is not None and not (
+            record.was_harsh and record.was_frozen(hold.process, hold.sent, _end(hold))
+        ):
+            holders[hold.name].append((hold.entered, hold))
+    for entries in holders.values():
+        entries.sort(key=lambda entry: entry[0])
+        for number, (entered, hold) in enumerate(entries):
+            earlier = [other for _, other in entries[:number]]
+            inside = [other for other in earlier if _end(other) > entered]
+            if len(inside) >= hold.places:
+                yield Violation("too-many-holders", f"{hold} beside {inside[0]}")
+            for other in earlier:
+                if other.fence == hold.fence or (hold.places == 1 and other.fence > hold.fence):
+                    yield Violation("fence", f"{hold} after {other}")
+
+
+def _end(hold: Hold) -> float:
+    return record.gone.get(hold.process, math.inf) if hold.left is None else hold.left
+
+
+CHECKS = (queue, topic, dictionary, locks)

@@ -1,0 +1,43 @@
+"""Checks of supervision trees and watches."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator
+
+from ..record import Name, record
+from .promises import Violation
+
+
+def children() -> Iterator[Violation]:
+    beating = Counter(life.name.key for life in record.lives if life.beat > record.now - 2.5)
+    declared = {str(target.key): True for target in record.targets if target.kind == "Child"}
+    for name, has_to_run in (declared | record.children).items():
+        if beating[name] > 1 or has_to_run not in (None, bool(beating[name])):
+            lives = [life for life in record.lives if life.name == Name("Child", name)]
+            yield Violation(f"child-count:{beating[name]}", f"{name}, has to run: {has_to_run}, {lives[-3:]}")
+
+
+def watches() -> Iterator[Violation]:
+    was_harsh = record.was_harsh
+    for name, victim in record.victims.items():
+        for watcher, since in victim.watchers.items():
+            if watcher.key in record.gone:
+                continue
+            notices = victim.notices[watcher]
+            evidence = (
+                f"{watcher} watches {victim.kind} {name} since {since:.4f}; stop() from {victim.stopping} to "
+                f"{victim.stopped}; notices: {notices}"
+            )
+            may_miss_it = was_harsh and victim.kind != "spawned" and watcher.kind != "task"
+            if victim.stopped is not None and not notices and not may_miss_it:
+                yield Violation(f"watcher-not-told:{'spawned' if victim.kind == 'spawned' else 'keyed'}", evidence)
+            if len(notices) > 1 and not was_harsh:
+                yield Violation("watcher-told-twice", evidence)
+            may_be_lost = was_harsh and victim.kind == "Watched"
+            if notices and notices[0][0] < (victim.stopping or math.inf) and not may_be_lost:
+                yield Violation("watcher-told-of-living", evidence)
+
+
+CHECKS = (children, watches)

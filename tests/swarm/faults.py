@@ -1,0 +1,139 @@
+"""The faults of a run.
+
+Harsh and planned faults come in rounds, of one fault, or of two that overlap if `together` is on. After each round the
+cluster settles. A round ends no node unless three others stay, so a majority returns and every promise has to hold.
+Light faults come all the time beside the rounds, and each kind beside the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from random import Random
+from typing import Any
+
+from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
+
+from .record import Fault, process_of, record
+from .switches import HARSH, LIGHT, PLANNED, TOGETHER
+from .workload.load import start_load
+
+FEWEST = 3
+STORE_DELAY = 0.001
+"""The longest time that an operation of a sound store takes."""
+
+STORE_FAULTS = (
+    {"delay": 0.2},
+    {"delay": STORE_DELAY, "refuses": 1.0},
+    {"delay": 0.01, "refuses": 0.2, "unanswered": 0.3},
+    {"delay": STORE_DELAY, "unanswered": 1.0},
+)
+
+
+def first_size() -> int:
+    """Return the number of nodes that a run begins with."""
+    return FEWEST + ("join" not in record.on) + (TOGETHER in record.on)
+
+
+class Faults:
+    """Injects the faults that are switched on, for some seconds."""
+
+    def __init__(self, c: Cluster, seconds: float) -> None:
+        self._c = c
+        self._end = c.now + seconds
+        self._most = len(c) + 2
+        self._broken_paths = 0
+
+    async def run(self) -> None:
+        """Return when the last fault has healed."""
+        await asyncio.gather(self._rounds(), *(self._light(kind) for kind in LIGHT if kind in record.on))
+
+    async def _light(self, kind: str) -> None:
+        c, rng = self._c, record.random(kind)
+        while True:
+            await asyncio.sleep(min(rng.expovariate(1.0), max(self._end - c.now, 0)))
+            if c.now >= self._end:
+                return
+            node, seconds = rng.choice(c.running), rng.choice([0.05, 0.3, 1.5])
+            if kind == "reset":
+                others: list[ClusterNode | ClusterClient] = [*c.nodes, *c.clients]
+                other = rng.choice([other for other in others if other is not node])
+                record.faults.append(Fault(c.now, kind, node.name, other.name))
+                await c.reset(node, other)
+            elif kind == "block":
+                record.faults.append(Fault(c.now, kind, node.name, seconds=seconds))
+                await c.block(node, seconds)
+                await asyncio.sleep(seconds)
+            else:
+                fault = rng.choice(STORE_FAULTS)
+                record.faults.append(Fault(c.now, kind, other=str(fault), seconds=2 * seconds))
+                await c.degrade_store(**fault)
+                await asyncio.sleep(2 * seconds)
+                await c.degrade_store(delay=STORE_DELAY)
+
+    async def _rounds(self) -> None:
+        c, rng = self._c, record.random("rounds")
+        kinds = [kind for kind in (*HARSH, *PLANNED) if kind in record.on]
+        while c.now < self._end:
+            await asyncio.sleep(rng.uniform(0.5, 2.5))
+            if kinds:
+                await asyncio.gather(*self._round(kinds, rng))
+                await c.settled()
+
+    def _round(self, kinds: list[str], rng: Random) -> list[Coroutine[Any, Any, None]]:
+        c = self._c
+        staying, down = len(c.running), [node for node in c.nodes if not node.is_running]
+        faults: list[Coroutine[Any, Any, None]] = []
+        for node in rng.sample(c.running, 2 if TOGETHER in record.on else 1):
+            kind, delay = rng.choice(kinds), rng.choice([0, 0.01, 0.3, 1.5]) if faults else 0
+            ends_it = kind in ("leave", "kill", "power")
+            if kind == "join" or (ends_it and staying <= FEWEST):
+                if down or ("join" in kinds and len(c) < self._most):
+                    faults.append(self._join(delay, down.pop() if down else None))
+            elif ends_it:
+                staying -= 1
+                faults.append(self._end_node(delay, kind, node))
+            else:
+                other = rng.choice([other for other in c.running if other is not node])
+                faults.append(self._harm(delay, kind, node, other, rng.choice([0.3, 1.5, 3.0, 7.0])))
+        return faults
+
+    async def _join(self, delay: float, node: ClusterNode | None) -> None:
+        await asyncio.sleep(delay)
+        c = self._c
+        record.faults.append(Fault(c.now, "join", node.name if node else f"node-{len(c)}"))
+        if node is None:
+            node = await c.add(bootstrap="join")
+        else:
+            await c.start(node, bootstrap="join")
+        await node.run(start_load)
+
+    async def _end_node(self, delay: float, kind: str, node: ClusterNode) -> None:
+        await asyncio.sleep(delay)
+        c, process = self._c, process_of(node)
+        record.faults.append(Fault(c.now, kind, node.name))
+        if kind == "leave":
+            record.leaving[process] = c.now
+        await {"leave": c.leave, "kill": c.kill, "power": c.power_off}[kind](node)
+        record.gone[process] = c.now
+
+    async def _harm(self, delay: float, kind: str, node: ClusterNode, other: ClusterNode, seconds: float) -> None:
+        await asyncio.sleep(delay)
+        c = self._c
+        record.faults.append(Fault(c.now, kind, node.name, other.name if kind in ("cut", "loss") else "", seconds))
+        if kind == "pause":
+            await c.pause(node)
+            await asyncio.sleep(seconds)
+            await c.resume(node)
+            return
+        if kind == "partition":
+            await c.partition([node], [other])
+        elif kind == "cut":
+            await c.cut(node, other)
+        else:
+            await c.degrade(node, other, Quality(0.002, 0.002, loss=0.1))
+        self._broken_paths += 1
+        await asyncio.sleep(seconds)
+        self._broken_paths -= 1
+        if not self._broken_paths:
+            await c.heal()

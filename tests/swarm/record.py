@@ -1,0 +1,279 @@
+"""What happened in one run. The workload and the faults write it down, and the checks judge it.
+
+All simulated processes share this module, so the record sees every node, and survives their deaths. Times are virtual
+seconds of `Cluster.now`. A process is named by its machine and the number of its start, such as ``node-2.1``.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from random import Random
+from typing import Literal, NamedTuple
+
+from ringcast import NOT_SENT, DeadLetter
+from ringcast.testing import Cluster, ClusterClient, ClusterNode
+
+from .switches import HARSH
+
+How = Literal["ask", "tell", "read", "stream"]
+Outcome = Literal["ok", "cancelled"] | BaseException | None
+
+
+class Name(NamedTuple):
+    """An actor: the name of its class, and its key."""
+
+    kind: str
+    key: int | str
+
+    @property
+    def is_durable(self) -> bool:
+        return self.kind.startswith("Saved")
+
+
+@dataclass(eq=False)
+class Life:
+    """One activation."""
+
+    name: Name
+    process: str
+    born: float
+    stopped: float | None = None
+    writers: int = 0
+    readers: int = 0
+    beat: float = 0.0
+    """When its timer last fired."""
+
+    def __repr__(self) -> str:
+        return f"<on {self.process} from {self.born:.4f} to {self.stopped and round(self.stopped, 4)}>"
+
+
+class Run(NamedTuple):
+    """The start of a handler."""
+
+    step: int
+    """Orders the runs, also those of one instant."""
+    at: float
+    life: Life
+    is_intact: bool
+    is_alone: bool
+    """Whether nothing ran in the activation that should have excluded it."""
+    is_after_stop: bool
+
+
+@dataclass(eq=False, kw_only=True)
+class Operation:
+    """Something that the workload asked of ringcast, and the answer."""
+
+    id: int = field(default_factory=lambda: next(record.ids))
+    process: str = field(default_factory=lambda: record.here())
+    sent: float = field(default_factory=lambda: record.now)
+    ended: float | None = None
+    outcome: Outcome = None
+
+    @property
+    def is_ok(self) -> bool:
+        return self.outcome == "ok"
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether ringcast has said that it certainly had no effect."""
+        return getattr(self.outcome, "certainty", None) is NOT_SENT
+
+    def __str__(self) -> str:
+        shown = {
+            name: round(it, 4) if type(it) is float else it for name, it in vars(self).items() if it or name == "id"
+        }
+        return " ".join([type(self).__name__, *(f"{name}={value!r:.500}" for name, value in shown.items())])
+
+
+@dataclass(eq=False, kw_only=True)
+class Call(Operation):
+    """A message to an actor."""
+
+    sender: str
+    target: Name
+    how: How
+    timeout: float
+    size: int = 0
+    tries: int = 1
+    has_key: bool = False
+    fails: bool = False
+    reminds: bool = False
+    passes_on: bool = False
+    is_beside: bool = False
+    """Whether it is a `read_only` stream, which waits for no turn."""
+    has_wrong_reply: bool = False
+    stream_fault: str = ""
+    is_cancelled_by_nobody: bool = False
+    generators: list[str] = field(default_factory=list[str])
+    """The processes in which its stream's generator is open."""
+    passed_on: int = 0
+    runs: list[Run] = field(default_factory=list[Run])
+
+    @property
+    def payload(self) -> bytes:
+        return bytes([self.id % 256]) * self.size
+
+
+@dataclass
+class Victim:
+    """An actor that is watched, and then stopped."""
+
+    kind: str
+    stopping: float | None = None
+    stopped: float | None = None
+    watchers: dict[Name, float] = field(default_factory=dict[Name, float])
+    notices: defaultdict[Name, list[tuple[float, str]]] = field(default_factory=lambda: defaultdict(list))
+
+
+@dataclass(eq=False, kw_only=True)
+class Put(Operation):
+    """An item for the queue."""
+
+    delay: float
+    seconds: float
+    failures: int
+    """How many of its tries raise."""
+    is_repeated: bool
+    taken: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])
+    raised: int = 0
+    done: int = 0
+    is_put_aside: bool = False
+
+
+@dataclass(eq=False, kw_only=True)
+class Publication(Operation):
+    """A message for the kept topic, whose key is the publishing process."""
+
+    received: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])
+
+
+@dataclass(eq=False, kw_only=True)
+class Update(Operation):
+    """The addition of its own id to a list in the dict."""
+
+    key: int
+
+
+@dataclass(eq=False, kw_only=True)
+class Lookup(Operation):
+    """A read of a list in the dict."""
+
+    key: int
+    found: list[int] = field(default_factory=list[int])
+
+
+@dataclass(eq=False, kw_only=True)
+class Hold(Operation):
+    """An attempt to hold a lock or a semaphore."""
+
+    name: str
+    places: int
+    fence: int = 0
+    entered: float | None = None
+    left: float | None = None
+
+
+class Fault(NamedTuple):
+    at: float
+    kind: str
+    machine: str = ""
+    other: str = ""
+    seconds: float = 0.0
+
+
+@dataclass
+class Survey:
+    """What was found after the last fault had healed and the load had ended."""
+
+    unanswered: list[str] = field(default_factory=list[str])
+    slowed: list[str] = field(default_factory=list[str])
+    gauges: dict[str, float] = field(default_factory=dict[str, float])
+    books: dict[Name, tuple[list[int], list[int]]] = field(default_factory=dict[Name, tuple[list[int], list[int]]])
+    waiting: int = 0
+    lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
+    at: float = 0.0
+    """When the survey began."""
+
+
+class Record:
+    """The record of the run that is being played."""
+
+    cluster: Cluster
+
+    def begin(self, seed: int, on: frozenset[str]) -> None:
+        """Forget the last run."""
+        self.seed, self.on = seed, on
+        self.ids, self.steps = itertools.count(), itertools.count()
+        self.is_loading = True
+        self.began = self.last_work = 0.0
+        self.targets: list[Name] = []
+        self.hows: list[How] = []
+
+        self.faults: list[Fault] = []
+        self.views: list[float] = []
+        self.leaving: dict[str, float] = {}
+        self.gone: dict[str, float] = {}
+        self.unfinished: Counter[tuple[str, str]] = Counter()
+        """By process and activity: how many are under way."""
+        self.outliving: list[tuple[str, str]] = []
+        self.surprises: list[tuple[str, BaseException]] = []
+        self.letters: list[Iterable[DeadLetter]] = []
+        self.survey = Survey()
+
+        self.calls: dict[int, Call] = {}
+        self.lives: list[Life] = []
+        self.ticks: dict[Name, float] = {}
+        self.victims: dict[str, Victim] = {}
+        self.children: dict[str, bool | None] = {}
+        """By name: whether a child has to run, or None if its parent's answer was lost."""
+        self.tree: dict[tuple[str, str], object] = {}
+        """By process and name: the refs of the supervision tree."""
+
+        self.puts: dict[int, Put] = {}
+        self.publications: dict[int, Publication] = {}
+        self.updates: list[Update] = []
+        self.lookups: list[Lookup] = []
+        self.holds: list[Hold] = []
+
+    @property
+    def now(self) -> float:
+        return self.cluster.now
+
+    def here(self) -> str:
+        """Return the name of the process that calls this."""
+        return process_of(self.cluster.here())
+
+    def random(self, *purpose: object) -> Random:
+        """Return a generator that no other purpose draws from, so that a switch changes little but its own part."""
+        return Random(repr((self.seed, purpose)))
+
+    def worked(self) -> None:
+        """Note that the cluster has not come to rest yet."""
+        self.last_work = self.now
+
+    def had(self, *kinds: str) -> bool:
+        """Return whether a fault of one of these kinds has happened."""
+        return any(fault.kind in kinds for fault in self.faults)
+
+    @property
+    def was_harsh(self) -> bool:
+        return self.had(*HARSH)
+
+    def was_frozen(self, process: str, since: float, until: float) -> bool:
+        """Return whether a process's application loop stood still at some time of an interval."""
+        machine = process.partition(".")[0]
+        return any(
+            fault.kind in ("pause", "block") and fault.machine == machine and since - fault.seconds <= fault.at <= until
+            for fault in self.faults
+        )
+
+
+def process_of(party: ClusterNode | ClusterClient) -> str:
+    return f"{party.name}.{party.starts if isinstance(party, ClusterNode) else 1}"
+
+
+record = Record()

@@ -1,0 +1,107 @@
+"""One run: load and faults, then rest, a survey and the checks, and at last all nodes leave."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any
+
+from ringcast import Node, NodeConfig
+from ringcast.testing import Cluster, Quality, cluster, run
+
+from . import checks
+from .checks.promises import Violation
+from .faults import STORE_DELAY, Faults, first_size
+from .record import record
+from .workload import actors, calls, supervision
+from .workload.load import start_load
+from .workload.operations import TIMEOUT
+from .workload.survey import survey
+
+LOAD = 12.0
+"""Virtual seconds of load."""
+
+REST_MAX = 90.0
+LIMIT = 600.0
+
+Verdict = dict[str, list[str]]
+"""The evidence of each kind of violation."""
+
+
+def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
+    """Run one seed with these switches. What happened stays in `record` until the next run."""
+    verdict: Verdict = {}
+
+    def note(violations: Iterable[Violation]) -> None:
+        for violation in violations:
+            verdict.setdefault(violation.kind, []).append(str(violation.evidence))
+
+    async def story() -> None:
+        async with cluster(first_size(), config=_config(), hosts=[actors.__name__, calls.__name__]) as c:
+            record.cluster = c
+            await _load(c, seconds)
+            await _rest(c)
+            await survey(c)
+            note(checks.at_rest())
+
+    record.begin(seed, on)
+    try:
+        run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
+    except Exception as error:
+        if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
+            note([Violation(f"story:{type(error).__name__}", error)])
+    note(checks.after_leaving())
+    return verdict
+
+
+def _config() -> NodeConfig:
+    few = 65_536
+    limits = {
+        "link_in_flight_bytes": few,
+        "client_in_flight_bytes": few,
+        "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
+    }
+    options: dict[str, Any] = limits if "limits" in record.on else {}
+    return NodeConfig(ask_timeout=TIMEOUT, dead_letters=100_000, root=actors.TIRELESS, **options)
+
+
+async def _load(c: Cluster, seconds: float) -> None:
+    calls.choose_targets()
+    await c.degrade_store(delay=STORE_DELAY)
+    if "latency" in record.on:
+        delay = record.random("latency").choice([0.001, 0.005, 0.02])
+        c.sim.network.quality = Quality(delay, delay / 10)
+    for node in c.nodes if "trees" in record.on else ():
+        await node.run(supervision.find_tree)
+    await c.node(0).run(_wake_targets)
+    record.began = c.now
+    for node in c.nodes:
+        await node.run(start_load)
+    if "clients" in record.on:
+        client = await c.client(ask_timeout=TIMEOUT)
+        await client.run(start_load)
+    await Faults(c, seconds).run()
+    record.is_loading = False
+
+
+async def _wake_targets(node: Node) -> None:
+    for target in record.targets:
+        ref = calls.ref_of(node, target)
+        await ref.ping()
+        if "reminders" in record.on and target.is_durable and target.key == 0:
+            await ref.wind_up()
+            record.ticks[target] = record.now
+
+
+async def _rest(c: Cluster) -> None:
+    """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
+    end, quiet = c.now + REST_MAX, 11.0 if {"reminders", "durable"} <= record.on else 5.0
+
+    def is_busy() -> bool:
+        is_waiting = any(count and process not in record.gone for (process, _), count in record.unfinished.items())
+        return is_waiting or c.now < record.last_work + quiet
+
+    await asyncio.sleep(TIMEOUT)
+    while is_busy() and c.now < end:  # noqa: ASYNC110
+        await asyncio.sleep(1)
+    await c.settled()

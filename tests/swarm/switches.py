@@ -1,0 +1,62 @@
+"""The features and faults that a seed turns on.
+
+A seed turns on only some of them, because features hide each other's faults: an actor that is always busy never goes
+idle. Each switch is drawn by itself, so adding one leaves the others of every seed as they were.
+
+References:
+    Groce, Zhang, Eide, Chen, Regehr. "Swarm Testing". ISSTA 2012.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+FEATURES = {
+    "asks": 0.8,
+    "tells": 0.7,
+    "reads": 0.5,
+    "streams": 0.5,
+    "cancel": 0.5,  # callers give up
+    "timeouts": 0.5,  # short ones
+    "keys": 0.5,  # idempotency keys
+    "large": 0.5,  # arguments and results
+    "slow": 0.5,  # handlers
+    "crashes": 0.5,  # handlers raise
+    "hooks": 0.5,  # on_start and on_stop take time
+    "bursts": 0.5,
+    "relay": 0.5,  # actors call actors
+    "tiny": 0.5,  # mailboxes
+    "idle": 0.5,  # activations end soon
+    "limits": 0.5,  # few bytes may be in flight
+    "latency": 0.5,
+    "clients": 0.2,
+    "durable": 0.5,
+    "outbox": 0.5,  # durable turns tell
+    "reminders": 0.5,
+    "trees": 0.5,
+    "watches": 0.5,
+    "stops": 0.25,
+    "queues": 0.3,
+    "topics": 0.3,
+    "dicts": 0.3,
+    "locks": 0.3,
+}
+"""The probability of each feature."""
+
+HARSH = ("kill", "power", "pause", "partition", "cut", "loss")
+"""The faults that can cost a node its lease or its life."""
+
+PLANNED = ("join", "leave")
+LIGHT = ("reset", "block", "store")
+
+TOGETHER = "together"
+"""The switch that lets two harsh or planned faults overlap. Light faults always overlap with those."""
+
+SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, TOGETHER)
+
+
+def drawn(seed: int) -> frozenset[str]:
+    """Return the switches that a seed turns on."""
+    harshness = Random(seed).choice([0.1, 0.2, 0.4])
+    chances = FEATURES | dict.fromkeys(HARSH, harshness)
+    return frozenset(name for name in SWITCHES if Random(f"{seed} {name}").random() < chances.get(name, 0.35))

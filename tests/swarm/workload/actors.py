@@ -1,0 +1,239 @@
+"""The actors that take the workload's messages. They note each start, turn and end in the record."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import AsyncGenerator, AsyncIterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from ringcast import (
+    Actor,
+    At,
+    Backoff,
+    ChildSpec,
+    Context,
+    DurableActor,
+    Every,
+    Fatal,
+    OneForAll,
+    OneForOne,
+    RestForOne,
+    Supervisor,
+    handler,
+    props,
+    tell,
+)
+
+from ..record import Life, Name, Run, record
+
+QUICK = Backoff(0.05, limit=0.5)
+TIRELESS = OneForOne(max_restarts=10_000, backoff=QUICK)
+
+Reply = tuple[int, bytes]
+Item = tuple[int, int, bytes]
+
+
+class Planned(Exception):
+    """An exception that the workload raises on purpose."""
+
+
+class PlannedFatal(Fatal):
+    """The same, and it fails the actor."""
+
+
+class Recording:
+    """The hooks and handlers that plain and durable actors share."""
+
+    context: Context
+    _life: Life
+
+    async def on_start(self) -> None:
+        self._life = Life(Name(type(self).__name__, self.context.key), record.here(), record.now)
+        record.lives.append(self._life)
+        if "hooks" in record.on:
+            await asyncio.sleep(0.03)
+
+    async def on_stop(self, reason: str) -> None:
+        self._life.stopped = record.now
+        if "hooks" in record.on:
+            await asyncio.sleep(0.1)
+
+    async def on_terminated(self, ref: Any, reason: str) -> None:
+        (victim,) = re.findall(r"victim-\d+", repr(ref))
+        record.victims[victim].notices[self._life.name].append((record.now, reason))
+
+    @handler(expose=True)
+    async def work(self, id: int, seconds: float, payload: bytes) -> Reply:
+        return await self._turn(id, seconds, payload)
+
+    @handler(expose=True, cancellable=True)
+    async def work_until_cancelled(self, id: int, seconds: float, payload: bytes) -> Reply:
+        return await self._turn(id, seconds, payload)
+
+    @handler(expose=True, read_only=True)
+    async def read(self, id: int, seconds: float, payload: bytes) -> Reply:
+        life = self._life
+        self._ran(id, payload, is_alone=not life.writers)
+        life.readers += 1
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            life.readers -= 1
+        return id, payload
+
+    @handler(expose=True, read_only=True)
+    async def feed(self, id: int, count: int, gap: float, size: int) -> AsyncIterator[Item]:
+        self._ran(id, b"", is_alone=True)
+        generators = record.calls[id].generators
+        generators.append(self._life.process)
+        try:
+            for number in range(count):
+                yield id, number, bytes(size if number % 9 == 4 else 0)
+                if gap:
+                    await asyncio.sleep(gap)
+        finally:
+            generators.remove(self._life.process)
+
+    @handler(expose=True)
+    async def ping(self) -> None: ...
+
+    async def follow(self, ref: Any) -> None:
+        await self.context.watch(ref)
+
+    def _ran(self, id: int, payload: bytes, *, is_alone: bool) -> None:
+        call, life = record.calls[id], self._life
+        is_intact, is_after_stop = payload == call.payload, life.stopped is not None
+        call.runs.append(Run(next(record.steps), record.now, life, is_intact, is_alone, is_after_stop))
+        record.worked()
+
+    async def _turn(self, id: int, seconds: float, payload: bytes) -> Reply:
+        life = self._life
+        self._ran(id, payload, is_alone=not life.writers and not life.readers)
+        life.writers += 1
+        try:
+            if seconds:
+                await asyncio.sleep(seconds)
+        finally:
+            life.writers -= 1
+        if record.calls[id].fails:
+            raise (PlannedFatal if id % 2 else Planned)(id)
+        return id, payload if id % 2 else b""
+
+
+class Plain(Recording, Actor, supervision=TIRELESS):
+    @handler(expose=True)
+    async def hold(self, id: int, count: int, gap: float, size: int) -> AsyncGenerator[Item, None]:
+        """Like `feed`, but it holds the turn."""
+        life = self._life
+        self._ran(id, b"", is_alone=not life.writers and not life.readers)
+        life.writers += 1
+        try:
+            for number in range(count):
+                yield id, number, bytes(size if number % 9 == 4 else 0)
+                if gap:
+                    await asyncio.sleep(gap)
+        finally:
+            life.writers -= 1
+
+
+class Tiny(Plain, mailbox=2): ...
+
+
+class Sleepy(Plain, idle_after=0.2, mailbox=20): ...
+
+
+class Watched(Plain): ...
+
+
+class Watcher(Plain, idle_after=1.0): ...
+
+
+class Sink(Plain, mailbox=5):
+    """Takes what durable turns tell."""
+
+    async def passed_on(self, id: int, payload: bytes) -> None:
+        record.calls[id].passed_on += 1
+        record.worked()
+        if "slow" in record.on:
+            await asyncio.sleep(0.002)
+
+
+@dataclass
+class Book:
+    """The ids of the calls whose turns, and whose reminders' turns, were saved."""
+
+    worked: list[int] = field(default_factory=list[int])
+    reminded: list[int] = field(default_factory=list[int])
+
+
+class Saved(Recording, DurableActor[Book], supervision=TIRELESS):
+    async def _turn(self, id: int, seconds: float, payload: bytes) -> Reply:
+        call = record.calls[id]
+        self.state.worked.append(id)
+        if call.passes_on:
+            await tell(self.context.ref(Sink, id % 2).passed_on, id, payload)
+        if call.reminds:
+            await self.context.remind(f"about-{id}", At(time.time() + id % 5), self.reminded, id)
+        return await super()._turn(id, seconds, payload)
+
+    async def reminded(self, id: int) -> None:
+        self.state.reminded.append(id)
+
+    async def wind_up(self) -> None:
+        await self.context.remind("tick", Every(2.0), self.tick)
+
+    async def tick(self) -> None:
+        record.ticks[self._life.name] = record.now
+
+    @handler(read_only=True)
+    async def book(self) -> tuple[list[int], list[int]]:
+        return self.state.worked, self.state.reminded
+
+
+class SavedTiny(Saved, mailbox=2): ...
+
+
+class SavedSleepy(Saved, idle_after=0.2): ...
+
+
+class SavedWatched(Saved): ...
+
+
+class SavedWatcher(Saved, idle_after=1.0): ...
+
+
+class Child(Plain, mailbox=30):
+    """A leaf of the supervision tree. Its timer shows that it runs."""
+
+    async def on_start(self) -> None:
+        await super().on_start()
+        self.context.every(1.0, self.beat)
+
+    async def beat(self) -> None:
+        self._life.beat = record.now
+
+
+class All(Supervisor, supervision=OneForAll(max_restarts=10_000, backoff=QUICK)):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Child), name=f"all{number}") for number in range(2)]
+
+
+class Rest(Supervisor, supervision=RestForOne(max_restarts=3, within=2, backoff=QUICK)):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Child), name=f"rest{number}") for number in range(2)]
+
+
+class Top(Supervisor, supervision=TIRELESS):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Child), name="top0"), ChildSpec(props(All)), ChildSpec(props(Rest))]
+
+
+LEAVES = ("top0", "all0", "all1", "rest0", "rest1")
+
+KEYED: dict[str, type[Plain | Saved]] = {
+    cls.__name__: cls
+    for cls in (Plain, Tiny, Sleepy, Watched, Watcher, Saved, SavedTiny, SavedSleepy, SavedWatched, SavedWatcher)
+}

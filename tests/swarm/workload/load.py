@@ -1,0 +1,110 @@
+"""The load of one process: each activity that is switched on starts again and again, at random times."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from random import Random
+from typing import Any
+
+from ringcast import Client, Node, ViewChanged
+
+from ..record import record
+from . import calls, shared, supervision
+from .operations import ERRORS
+
+Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
+
+ALWAYS = ""
+
+REPEATED: list[tuple[str, Activity, float]] = [
+    (ALWAYS, calls.few, 6.4),
+    ("bursts", calls.burst, 0.1),
+    ("relay", calls.relay, 0.7),
+    ("stops", calls.stop, 0.16),
+    ("watches", supervision.watch_and_stop, 0.5),
+    ("trees", supervision.change_tree, 0.25),
+    ("queues", shared.put, 1.0),
+    ("dicts", shared.use_dict, 3.0),
+    ("locks", shared.hold, 1.5),
+]
+"""The switch of each activity, and how often a process starts it in a second."""
+
+STANDING: list[tuple[str, Activity]] = [
+    ("queues", shared.take),
+    ("topics", shared.publish),
+    ("topics", shared.subscribe),
+]
+"""Activities that a node starts once. They have to end by themselves when it leaves."""
+
+OF_CLIENTS = (calls.few, calls.burst)
+
+AFTER_LEAVE = 1.5
+"""Seconds for which a process goes on after its node has left."""
+
+
+class Load:
+    """The tasks of one process. It goes on calling while its node leaves, as a web server would."""
+
+    def __init__(self, origin: Node | Client) -> None:
+        self._origin = origin
+        self._process = record.here()
+        self._has_left = False
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        record.letters.append(origin.dead_letters)
+
+    def start(self) -> None:
+        origin, on = self._origin, record.on | {ALWAYS}
+        for switch, activity, rate in REPEATED:
+            if switch in on and (isinstance(origin, Node) or activity in OF_CLIENTS):
+                self._start(self._repeat(activity, rate))
+        if isinstance(origin, Node):
+            standing = {self._start(self._stand(one)): one for switch, one in STANDING if switch in on}
+            self._start(self._follow(origin, standing))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
+
+    async def _repeat(self, activity: Activity, rate: float) -> None:
+        rng = record.random(activity.__name__, self._process)
+        while True:
+            await asyncio.sleep(rng.expovariate(rate))
+            if not record.is_loading or self._has_left:
+                return
+            self._start(self._once(activity, Random(rng.random())))
+
+    async def _once(self, activity: Activity, rng: Random) -> None:
+        record.unfinished[self._process, activity.__name__] += 1
+        try:
+            await activity(self._origin, rng)
+        except ERRORS:
+            pass
+        except Exception as error:
+            record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
+        finally:
+            record.unfinished[self._process, activity.__name__] -= 1
+
+    async def _stand(self, activity: Activity) -> None:
+        try:
+            await activity(self._origin, record.random(activity.__name__, self._process))
+        except Exception as error:
+            record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
+
+    async def _follow(self, node: Node, standing: dict[asyncio.Task[None], Activity]) -> None:
+        async for event in node.events():
+            if isinstance(event, ViewChanged):
+                record.views.append(record.now)
+        self._has_left = True
+        await asyncio.sleep(AFTER_LEAVE)
+        for task, activity in standing.items():
+            if not task.done() and activity is not shared.publish:  # which may be asleep
+                record.outliving.append((self._process, activity.__name__))
+        for task in self._tasks:
+            task.cancel()
+
+
+async def start_load(origin: Node | Client) -> None:
+    Load(origin).start()

@@ -1,0 +1,97 @@
+"""Looks at the cluster after the last fault has healed and the load has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+
+from ringcast import Client, Node, tell
+from ringcast.testing import Cluster, Quality
+
+from ..record import record
+from . import shared
+from .calls import ref_of
+from .operations import ERRORS
+from .supervision import find_tree
+
+GAUGES = (
+    "calls_pending",
+    "streams_open",
+    "in_flight_bytes",
+    "client_calls_pending",
+    "partitions_draining",
+    "partitions_opening",
+)
+"""Counters of `Node.stats` that return to 0 in a cluster at rest."""
+
+FAR = Quality(0.02, 0)
+"""Paths on which waiting for the other side shows."""
+
+
+async def survey(c: Cluster) -> None:
+    record.survey.at = c.now
+    c.sim.network.quality = FAR
+    for node in c.running:
+        await node.run(_probe)
+    for client in c.clients:
+        await client.run(_probe)
+    c.sim.network.quality = Quality()
+    await c.running[0].run(_read)
+    for node in c.running:
+        for gauge in GAUGES:
+            with contextlib.suppress(AssertionError):
+                await c.until(lambda node=node, gauge=gauge: not node.stats()[gauge], 3, gauge)  # type: ignore[misc]
+            record.survey.gauges[f"{gauge} of {node.name}"] = node.stats()[gauge]
+
+
+@contextlib.contextmanager
+def _asking(what: object) -> Iterator[None]:
+    try:
+        yield
+    except (*ERRORS, LookupError, TimeoutError) as error:
+        record.survey.unanswered.append(f"{what} from {record.here()} at {record.now:.3f}: {error!r}")
+
+
+async def _probe(origin: Node | Client) -> None:
+    """See whether every actor answers, and takes half a window of tells without waiting for the network."""
+    if isinstance(origin, Node) and "trees" in record.on:
+        with _asking("the tree"):
+            await find_tree(origin)
+    for target in record.targets:
+        if (ref := ref_of(origin, target)) is None:
+            continue
+        with _asking(target):
+            await ref.ping()
+            if "bursts" in record.on and not target.is_durable:
+                await asyncio.sleep(0.1)
+                began = record.now
+                for count in range(256):
+                    await tell(ref.ping)
+                    if record.now - began > 1.75 * FAR.delay:
+                        record.survey.slowed.append(f"{record.here()} waits for {target} after {count} tells")
+                        break
+                await ref.ping()
+
+
+async def _read(node: Node) -> None:
+    """Read what is stored, and enter every lock."""
+    found = record.survey
+    for target in record.targets:
+        if target.is_durable:
+            with _asking(target):
+                found.books[target] = await ref_of(node, target).book()
+    if "queues" in record.on:
+        with _asking("the queue"):
+            found.waiting = await shared.jobs(node).waiting()
+            async for failed in shared.jobs(node).failed():
+                record.puts[failed.item].is_put_aside = True
+    if "dicts" in record.on:
+        with _asking("the dict"):
+            found.lists = {key: await shared.lists(node).get(key) or [] for key in shared.LISTS}
+    for name, places in shared.LOCKS.items() if "locks" in record.on else ():
+        with _asking(name):
+            async with contextlib.AsyncExitStack() as stack:
+                for _ in range(places):
+                    lock = node.lock(name, timeout=5) if places == 1 else node.semaphore(name, places, timeout=5)
+                    await stack.enter_async_context(lock)
