@@ -266,6 +266,8 @@ class Driver:
         if self._timer is not None:
             self._timer.cancel()  # still pending when `_on_found` is the caller
             self._timer = None
+        if self._tags != self._trust.tags:  # see `Trust.follow`
+            self.refresh()
         now = boot_time()
         self._perform(self._participant.tick(now))
         if now >= self._snapshot_at:

@@ -50,6 +50,8 @@ class Material:
         signing: The id of the signing key.
         accepted: The ids of all accepted keys.
         renew_at: When to replace this material, as Unix time in seconds.
+        on_request: Certificates for clients that ask for the one of a certain key, with that key's id.
+        verbatim: The id of `Secret.verbatim`, if the secret has one that does not sign.
     """
 
     leaf: Leaf
@@ -61,6 +63,8 @@ class Material:
     signing: str
     accepted: tuple[str, ...]
     renew_at: float
+    on_request: tuple[tuple[str, Leaf], ...] = ()
+    verbatim: str | None = None
 
     def __repr__(self) -> str:
         """Show the key ids, but no keys."""
@@ -100,6 +104,7 @@ class FromSecret:
 
     data: bytes
     path: Path | None
+    signs_verbatim: bool = False
 
     def __repr__(self) -> str:
         """Show where the secret is, and not the secret."""
@@ -125,20 +130,24 @@ class FromSecret:
         from .authority import Authority
 
         secret = self.secret()
+        keys = (secret.as_verbatim() if self.signs_verbatim else secret).accepted
+        eldest = secret.verbatim or secret.oldest  # clients of release 0.1.0 do not ask for a key
         issued = {
             key.id: Authority(key, NODE).issue(own, cluster, name, now=now, ttl=LIFETIME)
-            for key in {secret.signing, secret.oldest}
+            for key in dict.fromkeys((secret.signing, secret.oldest, eldest))
         }
         return Material(
-            leaf=issued[secret.signing.id],
-            for_clients=issued[secret.oldest.id],
-            nodes=b"".join(Authority(key, NODE).certificate() for key in secret.keys),
-            clients=b"".join(Authority(key, CLIENT).certificate() for key in secret.keys),
-            gossip_keys=derive_gossip_keys(secret.keys, cluster),
-            tags=derive_tags(secret.keys, cluster),
-            signing=secret.signing.id,
-            accepted=tuple(key.id for key in secret.keys),
+            leaf=issued[keys[0].id],
+            for_clients=issued[eldest.id],
+            nodes=b"".join(Authority(key, NODE).certificate() for key in keys),
+            clients=b"".join(Authority(key, CLIENT).certificate() for key in keys),
+            gossip_keys=derive_gossip_keys(keys, cluster),
+            tags=derive_tags(keys, cluster),
+            signing=keys[0].id,
+            accepted=tuple(key.id for key in keys),
             renew_at=now + LIFETIME / 2,
+            on_request=tuple(pair for pair in issued.items() if pair[0] != eldest.id),
+            verbatim=None if secret.verbatim in (None, keys[0]) else eldest.id,
         )
 
 
@@ -264,7 +273,7 @@ class FromCertificates:
             )
         if not identity.speaks_for(name):
             raise ConfigError(f"{self.certificates}: the certificate is {identity}'s, and this node is {name}")
-        keys = self.secret.secret().keys
+        keys = self.secret.secret().accepted
         return Material(
             leaf=leaf,
             for_clients=leaf,

@@ -2,17 +2,22 @@
 
 Class and method are matched separately with `fnmatch`. So ``Shop.*`` allows every method of ``Shop``, but none of a
 class named ``Shop.Admin``. A pattern may use the class's full wire name or its short name (`last_part`).
+
+A prefix in lower case is no class: ``shop.*`` also allows the classes that were given names such as ``shop.Cart``.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-__all__ = ["allows", "allows_names", "last_part"]
+__all__ = ["allows", "allows_names", "last_part", "wider_pattern"]
 
 _DIGEST = re.compile(r"@[0-9a-f]{16}$")
 """The suffix of the name of a class that is serialised by value."""
+
+_PREFIX = re.compile(r"[a-z0-9_.-]+\.\*")
 
 
 def last_part(class_name: str) -> str:
@@ -27,7 +32,19 @@ def last_part(class_name: str) -> str:
 
 def allows(pattern: str, class_name: str, method: str) -> bool:
     """Return whether a pattern allows a call; `class_name` is the wire name."""
-    return allows_names(pattern, (last_part(class_name), class_name), method)
+    short = last_part(class_name)
+    if ":" not in class_name and short[:1].isupper() and _has_prefix(class_name, pattern):
+        return True
+    return allows_names(pattern, (short, class_name), method)
+
+
+def wider_pattern(patterns: Iterable[str], class_name: str) -> str | None:
+    """Return the pattern that was probably meant, if one of `patterns` names a package of the class."""
+    return next((f"{pattern}.*" for pattern in patterns if _has_prefix(class_name, pattern)), None)
+
+
+def _has_prefix(class_name: str, pattern: str) -> bool:
+    return class_name.startswith(pattern[:-1]) and _PREFIX.fullmatch(pattern) is not None
 
 
 def allows_names(pattern: str, names: tuple[str, ...], method: str) -> bool:

@@ -14,7 +14,16 @@ from ringcast.errors import ConfigError
 from .redaction import holds_secret
 from .text_files import normalised
 
-__all__ = ["INSTEAD", "create_private", "path_of", "read_private", "user_data", "usual_data", "write_private"]
+__all__ = [
+    "INSTEAD",
+    "create_private",
+    "path_of",
+    "read_private",
+    "read_verbatim",
+    "user_data",
+    "usual_data",
+    "write_private",
+]
 
 INSTEAD = "instead-of"
 """A marker file in a test run's data folder. It holds the path of the real folder that the test folder replaces."""
@@ -32,7 +41,12 @@ def path_of(given: str | os.PathLike[str]) -> Path:
 
 
 def read_private(path: Path, what: str) -> bytes:
-    """Return the content of a private file. Text is normalised, see `text_files`.
+    """Return the content of a private file; see `read_verbatim`. Text is normalised, see `text_files`."""
+    return normalised(read_verbatim(path, what))
+
+
+def read_verbatim(path: Path, what: str) -> bytes:
+    """Return the bytes of a private file.
 
     Args:
         path: The file; symbolic links are followed.
@@ -63,7 +77,7 @@ def read_private(path: Path, what: str) -> bytes:
         raise ConfigError(f"{what} {path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
     if len(data) > _BYTES_MAX:
         raise ConfigError(f"{what} {path} is longer than {_BYTES_MAX} bytes: check the path")
-    return normalised(data)
+    return data
 
 
 def _check_private(path: Path, what: str, found: os.stat_result) -> None:

@@ -9,13 +9,15 @@ all keys are accepted, which allows rotation without downtime (see `runtime.cli.
 A secret may also be given as bytes. Short, repetitive and passphrase-like values are rejected, because one recorded
 datagram is enough for an offline guessing attack.
 
-The encoding and line endings of a text file do not affect the secret: see `text_files`.
+The encoding and line endings of a text file do not affect the secret: see `text_files`. Release 0.1.0 took
+quotes, byte order marks and inner CRLFs for part of the key. That reading is kept as `Secret.verbatim`.
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import itertools
 import math
 import os
@@ -23,6 +25,7 @@ import re
 import secrets
 from collections import Counter
 from collections.abc import MutableMapping
+from dataclasses import field
 from functools import cached_property
 from pathlib import Path
 
@@ -32,11 +35,11 @@ from ringcast.logger import get_logger
 from ringcast.values import dataclass
 
 from .keys import key_id
-from .private import create_private, path_of, read_private, user_data
+from .private import create_private, path_of, read_private, read_verbatim, user_data, usual_data
 from .text_files import normalised, unquoted
 from .variables import variable
 
-__all__ = ["Key", "Secret", "Where", "find_secret", "new_key", "take_secret"]
+__all__ = ["Key", "Secret", "Where", "find_secret", "new_key", "take_secret", "usual_secret"]
 
 MATERIAL_BYTES = 32
 KEYS_MAX = 8
@@ -88,9 +91,24 @@ def new_key(now: float) -> Key:
 
 @dataclass(frozen=True, slots=True)
 class Secret:
-    """The keys of a cluster; the first signs, all are accepted."""
+    """The keys of a cluster; the first signs, all are accepted.
+
+    Attributes:
+        keys: The keys, as written.
+        verbatim: The key that release 0.1.0 makes of the same bytes, if it is another one. It is accepted too.
+    """
 
     keys: tuple[Key, ...]
+    verbatim: Key | None = field(default=None, compare=False)
+
+    @property
+    def accepted(self) -> tuple[Key, ...]:
+        """The keys, and the verbatim one."""
+        return self.keys if self.verbatim is None else (*self.keys, self.verbatim)
+
+    def as_verbatim(self) -> Secret:
+        """Return a secret that accepts the same keys, and signs with the verbatim one if there is one."""
+        return self if self.verbatim is None else Secret((self.verbatim, *self.keys), None)
 
     @property
     def signing(self) -> Key:
@@ -117,10 +135,15 @@ class Secret:
         Raises:
             ConfigError: If a key is short, guessable or duplicated, or a line is not a key.
         """
-        data = normalised(bytes(data))
+        verbatim = _verbatim_key(bytes(data))
+        keys = cls._keys_in(normalised(bytes(data)), what)
+        return cls(keys, None if verbatim is None or verbatim.material == keys[0].material else verbatim)
+
+    @staticmethod
+    def _keys_in(data: bytes, what: str) -> tuple[Key, ...]:
         has_keys = re.search(rb"rc1\.\d{9,12}\.", data) is not None  # the file may also have non-ASCII comments
         if not _is_text(data) and not has_keys:
-            return cls((Key(_check_entropy(data, what)),))
+            return (Key(_check_entropy(data, what)),)
         text = data.strip()
         lines = [_unquoted(line) for line in text.split(b"\n")]
         lines = [line for line in lines if line and not line.startswith(b"#")]
@@ -134,7 +157,7 @@ class Secret:
             raise ConfigError(f"{what} holds {len(keys)} keys; the maximum is {KEYS_MAX}, and two are enough")
         if len({key.material for key in keys}) < len(keys):
             raise ConfigError(f"{what} holds a key twice")
-        return cls(keys)
+        return keys
 
     @classmethod
     def read(cls, path: Path) -> Secret:
@@ -143,7 +166,17 @@ class Secret:
         Raises:
             ConfigError: If the file is unreadable, accessible to other users, or not a valid secret.
         """
-        return cls.parse(read_private(path, "the cluster secret"), f"the cluster secret {path}")
+        return cls.parse(read_verbatim(path, "the cluster secret"), f"the cluster secret {path}")
+
+
+def _verbatim_key(data: bytes) -> Key | None:
+    """Return the single key that release 0.1.0 made of the data. None if it read lines of keys, or refused it."""
+    with contextlib.suppress(ConfigError):
+        if not _is_text(data):
+            return Key(_check_entropy(data, ""))
+        if not any(line.strip().startswith(f"{_VERSION}.".encode()) for line in data.split(b"\n")):
+            return Key(_check_text_key(data.strip(), ""))
+    return None
 
 
 def _is_text(data: bytes) -> bool:
@@ -207,6 +240,15 @@ def take_secret(environment: MutableMapping[str, str] = os.environ) -> bytes | N
                 "prefer a private file and RINGCAST_SECRET_FILE"
             )
     return _taken.get("RINGCAST_SECRET")
+
+
+def usual_secret(found: Path | None) -> Path | None:
+    """Return the user's own secret if it exists, and `found` is the one that replaces it under pytest."""
+    with contextlib.suppress(ConfigError):  # the user has no home folder
+        usual = usual_data() / "secret"
+        if found == user_data() / "secret" != usual and usual.exists():
+            return usual
+    return None
 
 
 def find_secret(

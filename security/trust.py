@@ -30,7 +30,7 @@ from .contexts import client_side, server_side
 from .credential import Credential, is_credential, sni_name, without
 from .identity import CLIENT, NODE, Identity, identity_of
 from .material import Certificates, FromCertificates, FromCredential, FromSecret, Material, Origin
-from .secret import Where, find_secret
+from .secret import Where, find_secret, usual_secret
 from .signed_id import is_own_id
 
 __all__ = ["LEEWAY", "Trust", "admitted", "explained", "has_expired"]
@@ -270,10 +270,11 @@ class Trust:
             leaf = material.for_clients if channel == CLIENTS else material.leaf
             trusted_cas = material.clients if channel == CLIENTS and serves else material.nodes
             context = (server_side if serves else client_side)(leaf, trusted_cas, ALPN[channel])
-            if channel == CLIENTS and serves and material.leaf != leaf:
-                _select_by_sni(
-                    context, sni_name(material.signing), server_side(material.leaf, trusted_cas, ALPN[channel])
-                )
+            if channel == CLIENTS and serves and material.on_request:
+                others = {
+                    sni_name(key): server_side(one, trusted_cas, ALPN[channel]) for key, one in material.on_request
+                }
+                _select_by_sni(context, others)
             contexts[channel, serves] = context
         return context
 
@@ -298,6 +299,17 @@ class Trust:
         if identity.role == NODE and self.was_issued(identity):  # client connections track their own expiry
             self._expiries.add(identity.until + LEEWAY)
         return identity
+
+    def follow(self, node: Identity) -> None:
+        """Sign with `Secret.verbatim` from now on if this authenticated node does, because it may know no other key."""
+        if isinstance(self._origin, FromSecret) and node.signed_by == self._material.verbatim is not None:
+            self._origin, self._seen = replace(self._origin, signs_verbatim=True), (None,)
+            self._reread(self._clock())
+
+    @property
+    def is_for_tests(self) -> bool:
+        """Whether the secret is the temporary one that replaces this user's own under pytest."""
+        return isinstance(self._origin, FromSecret) and usual_secret(self._origin.path) is not None
 
     # ---- reloading -----------------------------------------------------------------------------
 
@@ -351,15 +363,15 @@ class Trust:
             )
 
 
-def _select_by_sni(context: ssl.SSLContext, name: str, other: ssl.SSLContext) -> None:
-    """Make a server context switch to `other` for clients that send the SNI name `name`.
+def _select_by_sni(context: ssl.SSLContext, others: dict[str, ssl.SSLContext]) -> None:
+    """Make a server context switch to one of `others` for clients that send its SNI name.
 
     During a rotation, older credentials trust only the older CA, and newer credentials no longer trust that CA.
     """
 
     def choose(connection: ssl.SSLSocket | ssl.SSLObject, asked: str | None, _: ssl.SSLContext) -> None:
-        if asked == name:
-            connection.context = other
+        if asked in others:
+            connection.context = others[asked]
 
     context.sni_callback = choose
 

@@ -9,6 +9,7 @@ from typing import Any
 from ringcast.errors import ConfigError, HandshakeRefused
 
 from ...security.audit import audit_refusal
+from ...security.private import usual_data
 from ...security.trust import Trust
 from ..messages.codec import PROTOCOL
 from ..messages.membership import Refused
@@ -62,11 +63,15 @@ class StrangerLog:
             audit_refusal("node refused", node=self._trust.node_id, address=link.host, reason=link.objection)
             self._log_once(link.host, "a connection was refused", host=link.host, reason=str(link.objection))
             return
+        advice = "Give both the same secret, or do not name that address"
+        if self._trust.is_for_tests:
+            usual = str(usual_data() / "secret")
+            advice = f"Under pytest the secret is a temporary one: to join a running service, give secret={usual!r}"
         self._refuse(
             address,
             f"this node {self._trust.node_id} and the peer at {address} do not know each other: {link.objection}. "
             f"This node signs with key {self._trust.signing} of its secret and accepts "
-            f"{', '.join(self._trust.accepted)}. Give both the same secret, or do not name that address",
+            f"{', '.join(self._trust.accepted)}. {advice}",
         )
 
     def refused(self, link: Link, refusal: Refused) -> None:

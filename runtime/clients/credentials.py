@@ -3,6 +3,9 @@
 A file is reloaded when it changes, so the next connection uses a renewed credential. A client without a credential
 finds the secret as a node would, and issues itself a short-lived one. Certificate authorities announced by nodes are
 trusted until the credential changes.
+
+Such a client may have several secrets to try at an address: under pytest, the user's own beside the temporary one, and
+the key that release 0.1.0 makes of the same file (`Secret.verbatim`).
 """
 
 from __future__ import annotations
@@ -20,10 +23,10 @@ from ringcast.errors import ConfigError, HandshakeRefused
 
 from ...security.credential import Credential, is_credential, issue
 from ...security.identity import CLIENT
-from ...security.material import derive_tags
+from ...security.material import FromSecret, derive_tags
 from ...security.private import path_of
 from ...security.redaction import shown
-from ...security.secret import Secret, Where, find_secret, take_secret
+from ...security.secret import Secret, Where, find_secret, take_secret, usual_secret
 from ...security.variables import variable
 
 __all__ = ["OWN_NAME", "ClientCredentials"]
@@ -66,8 +69,9 @@ class _File:
 
 
 class _Issued:
-    def __init__(self, secret: Where | None, cluster: str) -> None:
-        data, self._path, _ = find_secret(secret)
+    def __init__(self, secret: Where | None, cluster: str, *, is_verbatim: bool = False) -> None:
+        data, self._path, self._is_named = find_secret(secret)
+        self._is_verbatim = is_verbatim
         if is_credential(data):
             raise ConfigError("secret=… is a credential: give it as Client(…, credential=…)")
         self._data = data
@@ -86,9 +90,15 @@ class _Issued:
         return made
 
     def secret(self) -> Secret:
-        if self._path is not None:
-            return Secret.read(self._path)
-        return Secret.parse(self._data, "the secret that was given as bytes")
+        secret = FromSecret(self._data, self._path).secret()
+        return secret.as_verbatim() if self._is_verbatim else secret
+
+    def alternative(self) -> _Issued | None:
+        if not self._is_named and (usual := usual_secret(self._path)) is not None:
+            return _Issued(usual, self._cluster)
+        if self.secret().verbatim is not None:
+            return _Issued(self._path or self._data, self._cluster, is_verbatim=True)
+        return None
 
 
 class ClientCredentials:
@@ -124,6 +134,7 @@ class ClientCredentials:
                 raise ConfigError(f"credential={shown(credential)}: it takes the path of a file, or a Credential")
         if credential is not None and secret is not None:
             raise ConfigError("give a client a credential or the cluster's secret, not both")
+        self._alternative: _Origin | None = None
         self._nodes: bytes | None = None
         self._read: Credential | None = None
         self._context: ssl.SSLContext | None = None
@@ -146,9 +157,18 @@ class ClientCredentials:
             self._read, self._nodes, self._context = found, None, None
         return found if self._nodes is None else found.learned(self._nodes)
 
+    def switch(self) -> bool:
+        """Use the other secret that a node may have, or the first one again. Return False if there is no other."""
+        if self._alternative is None and isinstance(self._origin, _Issued):
+            self._alternative = self._origin.alternative()
+        if self._alternative is None:
+            return False
+        self._origin, self._alternative = self._alternative, self._origin
+        return True
+
     def discovery_tags(self) -> tuple[str, ...]:
         """Return the tags that the cluster's nodes announce. Only a client that holds the secret knows them."""
-        return derive_tags(self._origin.secret().keys, self.cluster) if isinstance(self._origin, _Issued) else ()
+        return derive_tags(self._origin.secret().accepted, self.cluster) if isinstance(self._origin, _Issued) else ()
 
     def dialling(self) -> ssl.SSLContext:
         """Return the TLS context for connecting to a node.

@@ -3,7 +3,7 @@
 import pytest
 
 from ringcast.security.identity import CLIENT, NODE, Identity, Role
-from ringcast.security.patterns import last_part
+from ringcast.security.patterns import last_part, wider_pattern
 
 NESTED = "shop.main:Shop.Admin"
 BY_VALUE = "notebook:Cart@0123456789abcdef"
@@ -37,6 +37,9 @@ def test_a_class_is_called_by_the_last_part_of_its_name(name: str, called: str) 
         ("Shop.Admin.*", [NESTED], ["shop.main:Shop", "shop.main:Admin"]),
         ("Shop.wipe", ["shop.main:Shop"], [NESTED]),
         ("Cart.*", ["shop.carts:Cart", BY_VALUE], ["shop.carts:Till"]),
+        # A prefix in lower case, for the classes that were named with it.
+        ("shop.*", ["shop.Cart", "shop.eu.Cart"], ["shop.cart", "shop.main:Shop", "shopping.Cart", "eu.shop.Cart"]),
+        ("shop.wipe", [], ["shop.Cart"]),
         # A star for classes is one for all that it fits.
         ("*.*", ["shop.main:Shop", NESTED, "shop.Basket"], []),
         ("*.wipe", ["shop.main:Shop", NESTED, "shop.Basket"], []),
@@ -60,3 +63,8 @@ def test_a_pattern_opens_the_messages_that_it_names() -> None:
     holder = Identity(CLIENT, "shop", "till", b"", ("Cart.add*", "Till.open"))
     assert [name for name in ("add", "add_all", "wipe") if holder.may("shop.carts:Cart", name)] == ["add", "add_all"]
     assert [name for name in ("open", "open_all") if holder.may("shop.Till", name)] == ["open"]
+
+
+def test_a_pattern_that_names_a_package_has_a_wider_one() -> None:
+    assert wider_pattern(["Till.*", "shop.*"], "shop.carts:Cart") == "shop.*.*"
+    assert wider_pattern(["Shop.*", "till.*"], "Shop.Admin") is None

@@ -1,0 +1,78 @@
+"""A secret file that gave release 0.1.0 another key, and the user's own secret under pytest."""
+
+from __future__ import annotations
+
+import base64
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from ringcast import Actor, Client, HandshakeRefused, Node, Seeds
+from ringcast.security.credential import issue
+from ringcast.security.private import INSTEAD, usual_data, write_private
+from ringcast.security.secret import Key, Secret, new_key
+from tests.unit.runtime.places import new_cluster
+
+TEXT = "aZ3" + base64.b64encode(os.urandom(48)).decode()
+FORMS = {
+    "quotes": f'"{TEXT}"'.encode(),
+    "byte order mark": f"{TEXT}\n".encode("utf-8-sig"),
+    "UTF-16": f"{TEXT}\r\n".encode("utf-16"),
+    "CRLF lines": f"{TEXT[:30]}\r\n{TEXT[30:]}".encode(),
+    "key lines with a byte order mark": Secret((new_key(time.time()),)).render().encode("utf-8-sig"),
+}
+
+
+class Door(Actor, expose=True):
+    async def knock(self) -> str:
+        return "open"
+
+
+def saved(path: Path, data: bytes) -> Path:
+    path.touch(0o600)
+    path.write_bytes(data)
+    return path
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_bytes_as_they_are_stay_a_key(form: str) -> None:
+    secret = Secret.parse(FORMS[form], "it")
+    assert secret.verbatim == Key(FORMS[form]) != secret.signing
+
+
+def test_a_plain_file_has_one_reading() -> None:
+    for data in (f"{TEXT}\r\n".encode(), Secret((new_key(time.time()),)).render().encode(), b"\0" + os.urandom(40)):
+        assert Secret.parse(data, "it").verbatim is None
+
+
+@pytest.mark.parametrize("is_verbatim", [True, False])
+async def test_nodes_and_clients_meet_a_node_that_knows_only_one_reading(is_verbatim: bool, tmp_path: Path) -> None:
+    file, cluster = saved(tmp_path / "secret", FORMS["quotes"]), new_cluster()
+    one = Secret((Key(FORMS["quotes"] if is_verbatim else TEXT.encode()),))
+    async with (
+        Node(cluster=cluster, discovery=[], secret=one.render().encode()) as other,
+        Node(cluster=cluster, discovery=[Seeds([other.address])], secret=file, hosts=[]) as node,
+    ):
+        await node.wait_for_members(2, 20)
+        assert await node.ref(Door, "a").knock() == "open"
+        async with Client(other.address, cluster=cluster, secret=file) as client:
+            assert await client.ref(Door, "a").knock() == "open"
+        for key in Secret.read(file).accepted:
+            credential = issue(Secret((key,)), cluster, "client", "web", now=time.time(), ttl=600)
+            async with Client(node.address, credential=credential) as client:
+                assert await client.ref(Door, "a").knock() == "open"
+
+
+async def test_a_test_reaches_a_running_service_by_its_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    async with Node(cluster=new_cluster(), discovery=[]) as service:
+        write_private(tmp_path / "tests" / INSTEAD, str(usual_data()))
+        monkeypatch.setenv("RINGCAST_TEST_DATA", str(tmp_path / "tests"))
+        async with Client(service.address, cluster=service.cluster) as client:
+            assert await client.ref(Door, "a").knock() == "open"
+        with pytest.raises(HandshakeRefused, match=f"Under pytest.*secret='{usual_data()}/secret'"):
+            await Node(cluster=service.cluster, discovery=[Seeds([service.address])]).start()
+        with pytest.raises(HandshakeRefused, match="another secret"):
+            await Client(service.address, cluster=service.cluster, secret=tmp_path / "tests" / "secret").start()
