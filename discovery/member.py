@@ -25,8 +25,11 @@ from ringcast.values import dataclass
 from ..security.signed_id import is_own_id
 
 __all__ = [
+    "CALLER",
     "FEATURE",
+    "HOST",
     "KEY_BYTES",
+    "ROLE",
     "Event",
     "Identity",
     "LeaseLost",
@@ -44,6 +47,9 @@ __all__ = [
 
 FEATURE = "ringcast:"
 """The prefix under which features travel as labels, which nodes of release 0.1 pass on unchanged."""
+
+ROLE, HOST, CALLER = "role", "host", "caller"
+"""The feature that says whether a member takes work or only makes calls, and its two values."""
 
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""

@@ -16,7 +16,7 @@ from .agreement.agreement import Agreement
 from .agreement.duplicate_id import DuplicateId
 from .agreement.id_conflicts import IdConflicts
 from .agreement.joining import Founding
-from .agreement.quorum import voters_of
+from .agreement.quorum import callers_of, voters_of
 from .agreement.waiting_reason import WaitingReason
 from .member import Identity, Member, MemberLost, MemberSuspected, View
 from .messages.agreement import Apply, Charter, Hello, Meet
@@ -112,9 +112,12 @@ class Participant:
     def watched(self) -> list[Member]:
         """The members that this node must stay connected to, because a closed connection can prove their death."""
         view = self.view
-        if view is None or all(voter.identity != self._who for voter in voters_of(view)):
+        if view is None:
             return []
-        return [member for member in view.members if member.id != self.me.id]
+        if any(voter.identity == self._who for voter in voters_of(view)):
+            return [member for member in view.members if member.id != self.me.id]
+        # A caller outlives the voters, and must learn of their death to become free for their successors.
+        return list(voters_of(view)) if self.me.id in callers_of(view) else []
 
     # Messages
 

@@ -9,8 +9,8 @@ A node is either looking for a lineage (`joining.py`) or takes part in one (`lin
 * When the node cannot continue (removed from the view, quorum lost permanently, a fork), it fences itself and continues
   as a new incarnation.
 * When two lineages of one cluster meet, one *dissolves* node by node: the lineage that is not serving, otherwise the
-  smaller, otherwise the younger. The remaining members see each departure as a proven crash. This needs no consensus.
-  With stale sizes nodes may move both ways, but they still end up in one lineage.
+  smaller, not counting callers, otherwise the younger. The remaining members see each departure as a proven crash. This
+  needs no consensus. With stale sizes nodes may move both ways, but they still end up in one lineage.
 
 The caller carries out the returned effects, and delivers a message to the node's own address as a local call. `now`
 must come from one clock that keeps counting while the machine is suspended.
@@ -58,6 +58,7 @@ from ..profile import Profile
 from .death_proofs import DeathProofs, is_same_process
 from .joining import Founding, Joiner
 from .lineage import LineageState
+from .quorum import weight_of
 from .waiting_reason import WaitingReason
 
 __all__ = ["Agreement", "new_lineage"]
@@ -410,7 +411,7 @@ class Agreement:
             return [Send(sender.address, Fetch(mine.lineage, mine.number))] if meet.number > mine.number else []
         if meet.is_serving and (
             lineage_state.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
-            or (-meet.size, meet.lineage) < (-len(mine.members), mine.lineage)
+            or (-meet.size, meet.lineage) < (-weight_of(mine), mine.lineage)
         ):
             lineage_state.ending = "another lineage of this cluster serves"
             lineage_state.may_rejoin = False

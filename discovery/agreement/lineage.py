@@ -50,7 +50,7 @@ from .death_proofs import DeathProofs, is_same_process
 from .lease import LeaseRenewer, promise_seconds
 from .next_view import NextViewPlanner, fits_store
 from .proposal_turn import can_ever_decide
-from .quorum import lease_quorum, voters_of
+from .quorum import lease_quorum, voters_of, weight_of
 from .view_log import ViewLog, digest_of
 from .voting import Voting
 from .waiting_reason import WaitingReason, format_members
@@ -203,6 +203,10 @@ class LineageState:
                 return self._on_denial(why, sender)
             case Prepare() | Accept() if message.number != self.view.number + 1:
                 return self._catch_up(message.number - 1, sender)
+            case Prepare() if self.voting.is_voter and not self.is_member:
+                # Apply first. This vote could otherwise decide a view with the absent voters instead of this node.
+                application = Send(sender.address, Apply(self.view.lineage, self.view.number, self.me, self._charter))
+                return [application, *self.voting.on_request(message, sender, now)]
             case Prepare() | Accept():
                 return self.voting.on_request(message, sender, now) if self.voting.is_voter else []
             case Promised() | Accepted() | Nack():
@@ -430,7 +434,7 @@ class LineageState:
         """Return the `Meet` message that describes this lineage to other nodes."""
         view = self.view
         at = tuple(self._planner.address_of(voter) for voter in voters_of(view))
-        return Meet(view.lineage, view.number, len(view.members), self.is_serving(now), is_reply, at)
+        return Meet(view.lineage, view.number, weight_of(view), self.is_serving(now), is_reply, at)
 
     def _is_voter_run(self, run: Identity) -> bool:
         """Return whether the run is a voter of the current view, or a later run of one."""

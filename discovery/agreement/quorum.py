@@ -13,6 +13,13 @@ both conditions.
 
 A lease always needs more than half of the voters, so its majority intersects both kinds of quorum.
 
+*Callers*, such as gateways, must not decide whether the other members have a majority. They vote only if all others are
+leaving, except that one breaks the tie among an even number: then any majority of the others is still a quorum.
+
+Every node must derive the same voters from a view, so a view has callers only if all its members announce a `ROLE`. A
+node with a record is never a caller. If it restarts as an older release, it is therefore a real voter whenever it takes
+itself for one, and the quorum that it waits for is no smaller than the real one.
+
 References:
     Lamport. "Paxos Made Simple". 2001, section 2 (why any two quorums must intersect).
     docs/internals/agreement.md, "Views".
@@ -22,9 +29,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from ..member import Identity, Member, View
+from ..member import CALLER, ROLE, Identity, Member, View
 
-__all__ = ["VOTERS_MAX", "is_full", "is_quorum", "is_small", "lease_quorum", "voters_of"]
+__all__ = ["VOTERS_MAX", "callers_of", "is_full", "is_quorum", "is_small", "lease_quorum", "voters_of", "weight_of"]
 
 VOTERS_MAX = 7
 """Maximum number of voters. More would make decisions slower and hardly any safer."""
@@ -39,9 +46,26 @@ def voters_of(view: View) -> tuple[Member, ...]:
     global _cached
     known, voters = _cached
     if known is not view:
-        voters = tuple([member for member in view.members if not member.leaving][:VOTERS_MAX])
+        staying, callers = [member for member in view.members if not member.leaving], callers_of(view)
+        spare = [member.id for member in staying if member.id in callers]
+        if hosts := len(staying) - len(spare):
+            silent = spare[1:] if hosts % 2 == 0 and hosts < VOTERS_MAX else spare
+            staying = [member for member in staying if member.id not in silent]
+        voters = tuple(staying[:VOTERS_MAX])
         _cached = (view, voters)
     return voters
+
+
+def callers_of(view: View) -> frozenset[str]:
+    """Return the ids of the members that only make calls."""
+    if not all(ROLE in member.features for member in view.members):
+        return frozenset()
+    return frozenset(member.id for member in view.members if member.features[ROLE] == CALLER and not member.has_record)
+
+
+def weight_of(view: View) -> int:
+    """Return the number of members that count when two lineages merge."""
+    return len(view.members) - len(callers_of(view))
 
 
 def lease_quorum(view: View) -> int:

@@ -122,7 +122,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Meet:
-    """Describes the sender's lineage. `voters` are the addresses to send `Apply` to."""
+    """Describes the sender's lineage. `size` omits callers, and `voters` are the addresses to send `Apply` to."""
 
     lineage: str
     number: int

@@ -11,6 +11,7 @@ from ringcast.errors import ConfigError
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef
 from ...discovery.lease_gate import Gate
+from ...discovery.member import CALLER, HOST, ROLE
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
 from ...security.variables import variable
 from ..activation.host import Host
@@ -136,6 +137,7 @@ class Parts:
         )
         self.gateway.tasks = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
         self.features |= self.tasks.features | ({} if self.trust.is_limited else {BATCHES: ""})
+        self.features[ROLE] = CALLER if options.hosts == () and config.task_slots == 0 else HOST
         lease_watch.refused += [ownership, routes, self.peers]
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -67,3 +67,17 @@ def test_members_whose_disks_are_full_continue_and_a_newcomer_joins_when_there_i
     assert process is not None
     assert process.view is None
     recover(world)
+
+
+@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize(("size", "back"), [(3, "01"), (3, "12"), (5, "024")])
+def test_a_moved_majority_is_not_traded_for_members_whose_machines_are_silent(size: int, back: str, seed: int) -> None:
+    world = settled(size, seed, has_disk=True)
+    for name in sorted(world.machines):
+        world.silence(name)
+    world.readdress({name: f"new-{name}" for name in back})
+    for name in back:
+        world.reboot(name)
+        world.start(name)
+    recover(world)
+    assert world.dissolved == 0

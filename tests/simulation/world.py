@@ -167,6 +167,10 @@ class World:
         self._at = {machine.address: name for name, machine in self.machines.items()}
         assert len(self._at) == len(self.machines), "no two machines share an address"
 
+    def features_of(self, name: str) -> dict[str, str]:
+        """Return the features of the process that starts on a machine."""
+        return {}
+
     def start(self, name: str, founding: Founding | None = None) -> Process:
         machine = self.machines[name]
         assert machine.process is None
@@ -179,7 +183,9 @@ class World:
             record = replace(record, incarnation=incarnation) if record is not None else Record(incarnation)
             machine.disk = record
         node_id = name if machine.has_disk else f"{name}.{run}"
-        me = Member(node_id, machine.address, {}, incarnation, has_record=machine.has_disk)
+        me = Member(
+            node_id, machine.address, {}, incarnation, has_record=machine.has_disk, features=self.features_of(name)
+        )
         core = Agreement(
             me,
             self.profile,

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringcast.discovery.member import Member
-from ringcast.discovery.messages.agreement import Ballot, Decided, Meet, Prepare
+from ringcast.discovery.member import CALLER, HOST, ROLE, Member
+from ringcast.discovery.messages.agreement import Apply, Ballot, Decided, Meet, Prepare
 from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record
 from ringcast.discovery.messages.membership import Gossip
 from ringcast.discovery.profile import LOCAL
-from tests.unit.discovery.test_participant import ME, B, Bench, X, claim, of, view
+from tests.unit.discovery.test_participant import ME, B, Bench, C, X, claim, of, view, words
 
 
 def joining(me: Member) -> Bench:
@@ -55,3 +55,20 @@ def test_a_duplicate_from_the_same_millisecond_takes_a_new_incarnation_and_stops
     assert of(Excluded, bench.hear(twin, serving))
     assert bench.core.tick(bench.now + 60) == []
     assert bench.core.leave(bench.now + 60) == []
+
+
+def test_a_restarted_voter_applies_before_it_promises() -> None:
+    before = replace(ME, has_record=True)
+    me = replace(before, incarnation=99, address="moved:1")
+    bench = Bench(me, Record(99, view(5, before, B, C)))
+    effects = bench.hear(B, Prepare(X, 6, Ballot(1, B.id, B.incarnation), ()))
+    [application], [promise] = words(effects, Apply), of(Persist, effects)
+    assert application.address == B.address
+    assert effects.index(application) < effects.index(promise)
+
+
+def test_a_caller_watches_the_voters() -> None:
+    me, host = replace(ME, features={ROLE: CALLER}), replace(B, features={ROLE: HOST})
+    bench = joining(me)
+    bench.hear(B, Decided(X, (view(5, me, host, replace(C, features={ROLE: CALLER})),)))
+    assert bench.core.watched == [host]

@@ -533,7 +533,8 @@ def test_a_restarted_voter_goes_back_to_its_lineage() -> None:
     assert bench.core.lineage == X
     assert ("b:1", Apply(X, 5, again, CHARTER)) in bench.told(0)
     assert bench.said(B, Prepare(X, 6, Ballot(3, "b", 2), ())) == [
-        ("b:1", Nack(X, 6, Ballot(3, "b", 2), Ballot(4, "b", 2), ()))
+        ("b:1", Apply(X, 5, again, CHARTER)),
+        ("b:1", Nack(X, 6, Ballot(3, "b", 2), Ballot(4, "b", 2), ())),
     ]
     assert bench.said(B, Renew(X, 5, 3)) == [("b:1", Renewed(X, 5, 3))]
     # A restarted voter may skip views, having held nothing under them. It votes while its id is in the view.
