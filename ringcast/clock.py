@@ -10,12 +10,13 @@ Use `monotonic` for all durations. Dates that the application sees, such as thos
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib.machinery import BuiltinImporter
 from importlib.util import module_from_spec
 
-__all__ = ["keep_real_time", "monotonic", "unix_time"]
+__all__ = ["keep_real_time", "monotonic", "real_time", "unix_time"]
 
 assert time.__spec__ is not None
 _time = module_from_spec(time.__spec__)
@@ -32,3 +33,20 @@ def keep_real_time(loop: asyncio.AbstractEventLoop) -> None:
     """
     if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
         vars(loop)["time"] = monotonic
+
+
+_users: list[asyncio.AbstractEventLoop] = []
+"""A loop for each `real_time` block that is open."""
+
+
+@contextlib.contextmanager
+def real_time(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Apply `keep_real_time` to a loop of the application, and undo it when the last such block for that loop ends."""
+    keep_real_time(loop)
+    _users.append(loop)
+    try:
+        yield
+    finally:
+        _users.remove(loop)
+        if loop not in _users and loop.time is monotonic:
+            del vars(loop)["time"]

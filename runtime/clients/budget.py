@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ..config import NodeConfig
 from ..flow.in_flight import Account, InFlight
 from .pace import TimeQuota
 
@@ -18,9 +19,19 @@ class Budget:
         """Create an unused budget. Long steps may take the fraction `share` of the event loop's time."""
         self.links: set[object] = set()
         self.calls = 0
+        self.tells = 0
+        """The calls that end without any further frame from their client."""
+        self.stalled: list[Callable[[], None]] = []
+        """For each connection that waits for room, the function that continues it."""
         self.bytes = 0
         """The sum of the connections' accounts: arguments of pending calls, and announced large messages."""
         self.quota = TimeQuota(share)
+
+    def must_wait(self, config: NodeConfig) -> bool:
+        """Return whether there is no room for another call now, but tells are under way that will make room."""
+        return self.tells > 0 and (
+            self.calls >= config.client_calls or 2 * self.bytes > 3 * config.client_in_flight_bytes
+        )
 
     def is_unused(self, now: float) -> bool:
         """Return whether the budget equals a new one and can be discarded."""

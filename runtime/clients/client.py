@@ -8,6 +8,7 @@ node for packing, replies, timeouts and streams. There are two differences: ever
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import os
 import uuid
@@ -16,7 +17,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, overload
 
-from ringcast.clock import keep_real_time
+from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.actor import Actor
@@ -145,6 +146,7 @@ class Client(TopicAccess, TaskMethods):
         )
         router.routes.peers = self._uplink
         self._state = "new"
+        self._keeps_real_time = contextlib.ExitStack()
         self._process = os.getpid()
         notify_after_fork(self)
 
@@ -161,7 +163,7 @@ class Client(TopicAccess, TaskMethods):
         router, host, uplink = self._router, self._host, self._uplink
         router.loop = router.routes.loop = router.deadlines.loop = asyncio.get_running_loop()
         host.loop = host.runners.loop = router.loop
-        keep_real_time(router.loop)
+        self._keeps_real_time.enter_context(real_time(router.loop))
         router.stopped = None
         await uplink.start()
         try:
@@ -183,7 +185,7 @@ class Client(TopicAccess, TaskMethods):
             raise
 
     async def close(self) -> None:
-        """Disconnect and fail the pending calls. Safe to call more than once."""
+        """Disconnect and fail the pending asks, after the node has read all tells. Safe to call more than once."""
         if self._state == "inherited":  # the parent process still uses the connection
             return
         if self._state == "running":
@@ -193,9 +195,14 @@ class Client(TopicAccess, TaskMethods):
             await self._uplink.flushed()
             if self._relay is not None:
                 self._relay.stop(f"client {self.name} was closed")
+            pending = list(self._router.calls)
             self._router.stop(f"client {self.name} was closed")
-            await self._uplink.stop()
-            await self._host.stop_background()
+            try:
+                await self._uplink.say_goodbye(pending, self._router.ask_timeout if self._router.has_told else 0.0)
+            finally:
+                await self._uplink.stop()
+                await self._host.stop_background()
+                self._keeps_real_time.close()
 
     def forked(self) -> None:
         """Disable the client in a forked child, leaving the connection to the parent."""
@@ -301,6 +308,7 @@ class _Router(Router):
     """A client's router, which sends calls with full names and sealed arguments."""
 
     def __init__(self, me: str, ask_timeout: float) -> None:
+        self.has_told = False
         gate = Gate()
         gate.grant(math.inf)  # a client has no actors, and needs no lease
         super().__init__(me, ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES, gate, LeaseWatch(me, gate, math.inf))
@@ -319,6 +327,7 @@ class _Router(Router):
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
         """Send a tell; see `Caller.tell`."""
+        self.has_told = True
         return self._tell(ref, self._route(ref, message), message, args, kwargs)
 
     def _route(self, ref: ActorRef, message: Message) -> Route:

@@ -1,8 +1,9 @@
 """The gateway's side of one client connection: admits the client's calls and relays them.
 
-The memory that a client can occupy is bounded. Calls above the limits on number and bytes are refused, and nothing is
-stored for class names that no member hosts. Reading pauses while frames wait to be processed (see `pace`), and while
-the client is not reading its replies.
+The memory that a client can occupy is bounded. Calls above the limits on number and bytes wait as long as tells are
+under way, because the sender of a tell would not see a refusal. Otherwise they are refused: asks and streams may need
+frames that are behind the waiting call. Nothing is stored for class names that no member hosts. Reading pauses while
+frames wait to be processed (see `pace`), and while the client is not reading its replies.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic, unix_time
 from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAllowed, RingcastError, Unreachable
 
+from ...actors.actor import imported_type
 from ...actors.messages import Message
+from ...actors.provided import lack, needs_of
 from ...actors.ref import display
 from ...security.identity import Identity
 from ..activation.kinds import Kind
@@ -190,7 +193,11 @@ class ClientLink(Link):
         self.under_way.discard(call)
         self._asked.pop(call.asked, None)
         self.account.remove(call.size)
-        self.budget.calls -= 1
+        budget = self.budget
+        budget.calls -= 1
+        budget.tells -= not call.asked
+        while budget.stalled and not budget.must_wait(self.gateway.config):
+            self.loop.call_soon(budget.stalled.pop(0))
         call.receipt.set_result(None)
         if self._has_left and not self._asked:
             self.loop.call_soon(self.close, self._bye_reason)  # after the reply has been queued
@@ -254,6 +261,9 @@ class ClientLink(Link):
         try:
             if self._weighing is not None:
                 next(self._weighing, None)
+            elif self._pending[0][0] == wire.CALL and self.budget.must_wait(self.gateway.config):
+                self.budget.stalled.append(lambda: self.gateway.pace.enter(self))
+                return False
             else:
                 self.received += 1
                 self._take(self._pending.popleft())
@@ -384,6 +394,7 @@ class ClientLink(Link):
         self.under_way.add(call)
         self.account.add(call.size)
         self.budget.calls += 1
+        self.budget.tells += not asked
         if asked:
             self._asked[asked] = call
         if is_task:
@@ -423,7 +434,9 @@ class ClientLink(Link):
             return Message(frame.class_name, frame.method, None, False, PASSING.options, number=PASSING.number)
         kinds = self.gateway.host.kinds
         if not kinds.is_known(frame.class_name):
-            raise self._unreachable(frame, "no member of the cluster hosts its class")
+            actor = imported_type(frame.class_name)
+            why = actor and lack(needs_of(actor.cls), kinds.provided)
+            raise self._unreachable(frame, "no member of the cluster hosts its class" + (f": {why}" if why else ""))
         if frame.node is not None and frame.node not in kinds.members:
             raise self._unreachable(
                 frame, f"the actor ran on node {frame.node}, which has left the cluster or was lost"

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import unix_time
+from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
@@ -211,6 +212,7 @@ class Uplink:
         self._dismissed: set[GatewayLink] = set()
         """Old links kept open only for pending replies."""
         self._stopped = False
+        self._has_lost = asyncio.Event()
         self._rng = random.Random()
         self.log = get_logger("ringcast").bind(client=credentials.credential().identity.name)
 
@@ -241,13 +243,13 @@ class Uplink:
 
     async def _dial(self) -> None:
         """Try each address in turn, with exponential backoff between rounds."""
-        delay, logged = FIRST_RETRY, ""
+        pauses, logged = delays(FIRST_RETRY, LAST_RETRY, self._rng), ""
         while not self._stopped:
             if self._searches:
                 await self._search()
             for address in self._in_order():
                 try:
-                    await self._attempt(address)
+                    await self._attempt_with_each_secret(address)
                 except (HandshakeRefused, ConfigError, OSError, TimeoutError, Unreachable) as error:
                     self.errors[address] = error
                     self.gateway.trouble = self.explain()
@@ -259,8 +261,19 @@ class Uplink:
             if (why := self.explain()) != logged:
                 logged = why
                 self.log.warning("no node is connected; dialling goes on", reason=why)
-            await asyncio.sleep(delay * (0.75 + self._rng.random() / 2))
-            delay = min(delay * 2, LAST_RETRY)
+            await asyncio.sleep(next(pauses))
+
+    async def _attempt_with_each_secret(self, address: str) -> None:
+        try:
+            await self._attempt(address)
+        except HandshakeRefused as error:
+            if not isinstance(error.__cause__, ssl.SSLError) or not self.credentials.switch():
+                raise
+            try:
+                await self._attempt(address)
+            except BaseException:
+                self.credentials.switch()
+                raise
 
     async def _search(self) -> None:
         """Replace the addresses with those that the cluster's nodes announce on the loopback."""
@@ -344,7 +357,9 @@ class Uplink:
                 self._lost(connection.link, connection, why)
             elif not answer.done():
                 kind = HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable
-                answer.set_exception(kind(why))
+                error = kind(why)
+                error.__cause__ = connection.error
+                answer.set_exception(error)
 
         connection = self._make_connection(opened, greet, closed)
         shown = self.credentials.credential().leaf.certificate
@@ -403,6 +418,7 @@ class Uplink:
             self.node = None
         self._dismissed.discard(link)
         link.down(connection, why)
+        self._has_lost.set()
         self.connect()
 
     async def flushed(self) -> None:
@@ -412,15 +428,32 @@ class Uplink:
                 while self.gateway.owes:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
 
-    async def stop(self) -> None:
-        """Stop the sources and close all connections. The router must be stopped first."""
+    async def say_goodbye(self, pending: Sequence[int], patience: float) -> None:
+        """Cancel the `pending` calls, and wait up to `patience` seconds for the nodes to close their connections.
+
+        A node does so when it has read all that was sent. If this side closed first, the node would drop the rest.
+        """
         self._stopped = True
+        links = [link for link in (self.gateway, *self._dismissed) if link.connection is not None]
+        for link in links:
+            for number in pending if patience else ():
+                link.send_frame([wire.CANCEL, number, False])
+            link.send_frame([wire.BYE])
+            link.flush()
+        try:
+            async with asyncio.timeout(patience):
+                while patience and any(link.connection is not None for link in links):
+                    self._has_lost.clear()
+                    await self._has_lost.wait()
+        except TimeoutError:
+            self.log.warning("the client closes, and its node has not confirmed the last tells: they may be lost")
+
+    async def stop(self) -> None:
+        """Stop the sources and close all connections. Call `say_goodbye` first."""
         for source in self.sources:
             await source.stop()
         for link in (self.gateway, *self._dismissed):
             if link.connection is not None:
-                link.send_frame([wire.BYE])
-                link.flush()
                 link.down(link.connection, "the client was closed")
         if self._dialling is not None:
             self._dialling.cancel()

@@ -1,0 +1,57 @@
+"""A client that tells faster than its actors work is slowed down, and loses nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from typing import ClassVar
+
+import pytest
+
+from ringcast import Actor, Client, Node, NodeConfig, tell
+from tests.unit.runtime.places import eventually, new_cluster
+
+
+class Sluice(Actor, expose=True):
+    opened: ClassVar[asyncio.Event]
+    passed: ClassVar[list[tuple[int, int]]]
+
+    async def take(self, number: int) -> None:
+        await self.opened.wait()
+        self.passed.append((self.context.key, number))
+
+    async def ping(self) -> None: ...
+
+
+@pytest.fixture(autouse=True)
+def _new_sluice() -> None:  # pyright: ignore[reportUnusedFunction]
+    Sluice.opened, Sluice.passed = asyncio.Event(), []
+
+
+@pytest.mark.parametrize("clients", [1, 3])
+@pytest.mark.parametrize("config", [NodeConfig(client_calls=50), NodeConfig(client_in_flight_bytes=65536)])
+async def test_tells_beyond_a_limit_wait_and_so_does_the_ask_behind_them(config: NodeConfig, clients: int) -> None:
+    async def send(client: Client, key: int) -> None:
+        for number in range(300):
+            await tell(client.ref(Sluice, key).take, number)
+        await client.ref(Sluice, key).ping()
+        assert client.dead_letters.total == 0
+
+    async with Node(cluster=new_cluster(), discovery=[], config=config) as node, AsyncExitStack() as stack:
+        senders = [await stack.enter_async_context(Client(node.address, cluster=node.cluster)) for _ in range(clients)]
+        sending = asyncio.gather(*(send(client, key) for key, client in enumerate(senders)))
+        await eventually(lambda: node.stats()["client_calls_pending"] >= 50)
+        assert node.stats()["client_calls_pending"] < 100
+        Sluice.opened.set()
+        await sending
+    for key in range(clients):
+        assert [number for one, number in Sluice.passed if one == key] == list(range(300))
+
+
+async def test_closing_does_not_lose_the_tells_that_the_node_has_not_read() -> None:
+    async with Node(cluster=new_cluster(), discovery=[], config=NodeConfig(client_calls=50)) as node:
+        async with Client(node.address, cluster=node.cluster) as client:
+            for number in range(3000):
+                await tell(client.ref(Sluice, number % 10).take, number)
+            asyncio.get_running_loop().call_later(0.05, Sluice.opened.set)
+        await eventually(lambda: len(Sluice.passed) == 3000, 20)
