@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import socket
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -16,7 +17,7 @@ from contextlib import asynccontextmanager
 from types import ModuleType, TracebackType
 from typing import Any, Never, NoReturn, Self, TypeVar, cast
 
-from ringcast.clock import keep_real_time
+from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
@@ -28,6 +29,7 @@ from ...actors.locks import LockAccess
 from ...actors.placement import Placement
 from ...actors.pools import PoolAccess
 from ...actors.props import ActorT, Props, unsubscripted
+from ...actors.provided import dependency_name
 from ...actors.queues import QueueAccess
 from ...actors.ref import require_ref
 from ...actors.supervision import PERMANENT, Restart
@@ -37,7 +39,7 @@ from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.address import split_address
 from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import NEVER
-from ...discovery.member import Event, Member, View, ViewChanged
+from ...discovery.member import Event, Member, View, ViewChanged, provider_feature
 from ...discovery.sources.source import Source
 from ...security.audit import check_audit_log
 from ...security.channels import CLIENTS, CONTROL, LINKS
@@ -59,6 +61,7 @@ from .cluster_events import ClusterEvents
 from .control import Control
 from .options import hosted, http_option, options, store_option
 from .pending_work import reporting_pending_work
+from .providers import Providers, checked_providers
 from .rerun import renewed, reopened
 from .watchdog import Watchdog
 
@@ -79,7 +82,7 @@ CLASSES_SETTLE = 0.02
 
 
 def _nothing() -> None:
-    """Do nothing. Stands in for the unsubscribe callback until the node has started."""
+    """Do nothing. Stands in for a callback that is not set."""
 
 
 class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMethods):
@@ -117,12 +120,13 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         split_brain: str | None = None,
         http: str | None = None,
         http_token: str | os.PathLike[str] | None = None,
+        provide: Mapping[Any, Callable[[], object]] | None = None,
         **unknown: Never,
     ) -> None:
         """Configure a node. Start it with ``async with`` or `start`.
 
-        Except for `config` and `authorize`, an omitted option is read from the ``RINGCAST_*`` environment variables
-        before its default applies.
+        An omitted option that can be written as text is read from the ``RINGCAST_*`` environment variables before its
+        default applies.
 
         Args:
             cluster: The cluster's name. Nodes of other clusters are ignored. Defaults to ``"default"``.
@@ -154,6 +158,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
                 ``"static:3"``, in addition, no node serves while the cluster has fewer than 3 members.
             http: The ``"host:port"`` on which to serve probes, metrics and the dashboard. Needs ``ringcast[http]``.
             http_token: A file with the token that the dashboard asks for. Beyond the loopback it is off without one.
+            provide: For each type that actors declare with `provided`, a function without arguments that makes the
+                value. It may be async, and may return a context manager. The node opens them in order before it joins,
+                and closes them in reverse after its last actor. It hosts only classes whose needs it provides.
             unknown: Any other keyword raises `ConfigError`.
 
         Raises:
@@ -161,7 +168,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """
         for option in unknown:
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
-            more = "data_dir, expect, bootstrap, split_brain, http, http_token"
+            more = "data_dir, expect, bootstrap, split_brain, http, http_token, provide"
             raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}")
         if config is not None and not isinstance(config, NodeConfig):
             raise ConfigError(f"config={config!r}: it takes a NodeConfig(…)")
@@ -170,6 +177,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         set_up_logs()
         check_audit_log()
         self._authorize = authorize
+        self._provide = checked_providers({} if provide is None else provide)
         self._options = options(
             cluster,
             listen,
@@ -224,6 +232,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._changed = asyncio.Event()
         self._has_begun = asyncio.Event()
         self._has_ended = False
+        self._has_failed = False
+        self._on_lost: Callable[[], None] = _nothing
+        """Called when the node has ended although the application did not ask for it."""
+        self._keeps_real_time = contextlib.ExitStack()
         self._forget_definitions: Callable[[], None] = _nothing
         self._log = get_logger("ringcast").bind(node=self.id)
         config = self._config
@@ -232,7 +244,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         )
         if self._http is not None:
             parts.features |= self._http.features
+        parts.features |= {provider_feature(name): "" for name in self._provide}
+        self._providers = Providers(self._provide, self.id, lambda: self._loop.call_soon(self._provider_lost))
         self._host = host = parts.host
+        host.kinds.provided = self._providers.values
         self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner
         host.kinds.is_wanted = lambda actor: self._is_running and actor.name in self._hosted()
         self._watchdog = Watchdog(self.id, config.slow_turn, config.stuck_after, self._give_up)
@@ -255,7 +270,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """Join or form the cluster, and return once this node is a member.
 
         Raises:
-            ConfigError: If the port is in use or an option is invalid.
+            ConfigError: If the port is in use, an option is invalid or a provider fails.
             HandshakeRefused: If a seed belongs to another cluster.
             StoreError: If the configured store is unavailable.
             NodeStopped: If the node was already started, or `leave` is called before it has joined.
@@ -268,7 +283,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             )
         self._state = "starting"
         self._loop = asyncio.get_running_loop()
-        keep_real_time(self._loop)
+        self._keeps_real_time.enter_context(real_time(self._loop))
         self._parts.bind(self._loop)
         self._first_view = self._loop.create_future()
         classes = self._hosted()
@@ -300,6 +315,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
     async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
         if self._http is not None:
             self._http.open(self)
+        await self._providers.open()
         await self._parts.store.start(classes)
         await self._membership.start()
         await first_view
@@ -368,6 +384,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._changed.set()
         self._has_ended = True
         self._log.info("node has left")
+        if self._has_failed or self.was_drained:
+            self._on_lost()
 
     async def _hand_over(self, patience: float) -> None:
         """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
@@ -400,8 +418,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         await self._host.stop_background()
         await self._parts.store.stop()
         await self._membership.stop()
+        await self._providers.close(self._config.drain_timeout)
         if self._http is not None:
             await self._http.close()
+        self._keeps_real_time.close()
 
     async def __aenter__(self) -> Self:
         """Start the node and return it."""
@@ -419,11 +439,45 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """Run the node for the lifetime of an ASGI application: ``FastAPI(lifespan=node.lifespan)``.
 
         If the application starts again, as it does in tests, the node starts again too. `app` is not used.
+
+        If the node ends while the application runs, because it was drained or has failed, the process is sent SIGTERM.
+        The server then shuts down and can be replaced, instead of failing every request.
         """
         if self._has_ended:
             self._renew()
         async with self:
-            yield
+            self._on_lost = self._stop_server
+            try:
+                yield
+            finally:
+                self._on_lost = _nothing
+
+    def _stop_server(self) -> None:
+        if callable(signal.getsignal(signal.SIGTERM)):
+            self._log.warning("the node has ended, so the server is told to stop: start the process again")
+            os.kill(os.getpid(), signal.SIGTERM)
+        else:  # the signal would kill a process that is no server, such as a test run
+            self._log.critical("the node has ended, and every call will fail: start the application again")
+
+    def provided(self, key: type[A] | Callable[..., A], /) -> A:
+        """Return the value that this node's provider has made: ``engine = node.provided(AsyncEngine)``.
+
+        It is the value that the node's actors get. A provider may use this to get the value of an earlier one.
+
+        Raises:
+            ConfigError: If ``Node(provide=…)`` lacks this type, or lists it after the provider that asks.
+            NodeStopped: If this node is not running.
+        """
+        self._require_own("provided")
+        name, values = dependency_name(key), self._providers.values
+        if name in values:
+            return cast(A, values[name])
+        if name not in self._provide:
+            has = ", ".join(self._provide) or "nothing"
+            raise ConfigError(f"node {self.id} does not provide {name or repr(key)}; Node(provide=…) gives it {has}")
+        if self._state == "starting":
+            raise ConfigError(f"{name} is not open yet: in Node(provide=…), list it before the providers that use it")
+        self._refuse("provided")
 
     # ---- actors --------------------------------------------
 
@@ -673,8 +727,19 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             self._first_view.set_exception(error)
         else:
             self._has_membership = False
-            if self._state == "running":
-                self._host.background(self.leave())
+            self._fail()
+
+    def _provider_lost(self) -> None:
+        if self._state == "starting":
+            self._joining.cancel()
+        elif self._state == "running":
+            self._log.critical("a provider has ended while its value was in use, so this node stops")
+            self._fail()
+
+    def _fail(self) -> None:
+        if self._state == "running":
+            self._has_failed = True
+            self._host.background(self.leave())
 
     def _give_up(self) -> None:
         """Give up membership because the event loop is stuck. Called on the watchdog's thread."""
@@ -732,7 +797,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
     # ---- hosted classes, and checks of the state --------------------------------------------
 
     def _hosted(self) -> frozenset[str]:
-        return hosted(self._options.hosts, self._options.labels)
+        return hosted(self._options.hosts, self._options.labels, self._provide)
 
     def _class_defined(self) -> None:
         """Schedule the announcement of a newly defined actor class. May be called on any thread."""

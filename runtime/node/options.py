@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -25,6 +25,7 @@ from ringcast.values import dataclass
 from ...actors.actor import imported_types
 from ...actors.naming import main_module_name
 from ...actors.placement import Labels
+from ...actors.provided import needs_of
 from ...discovery.address import ListenOn, host_and_port, is_loopback, join_address
 from ...discovery.member import FEATURE
 from ...discovery.messages.fields import HOSTS_MAX, LABELS_MAX, TEXT_MAX
@@ -118,10 +119,13 @@ def options(
     certificates = tls if tls is not None else _certificates(environment)
     sources = _sources(discovery, variable("RINGCAST_DISCOVERY", environment))
     trust = Trust.found(secret, cluster, tls=certificates, unique=unique)
+    advertise = _advertised(advertise if advertise is not None else variable("RINGCAST_ADVERTISE", environment))
+    if advertise is not None and advertise.startswith("[") and listen.startswith("0.0.0.0:"):
+        listen = "[::]" + listen.removeprefix("0.0.0.0")  # nothing would reach an IPv4 socket at an IPv6 address
     found = Options(
         cluster,
         listen,
-        _advertised(advertise if advertise is not None else variable("RINGCAST_ADVERTISE", environment)),
+        advertise,
         sources,
         _modules(hosts, variable("RINGCAST_HOSTS", environment)),
         _labels(labels, variable("RINGCAST_LABELS", environment)),
@@ -312,12 +316,13 @@ def _labels(given: Mapping[str, str] | None, named: str | None) -> dict[str, str
     return dict(given)
 
 
-def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozenset[str]:
+def hosted(modules: Sequence[str] | None, labels: Mapping[str, str], provided: Collection[str] = ()) -> frozenset[str]:
     """Return the names of the classes that a node hosts.
 
     Args:
         modules: The modules and packages to host, or None for all.
         labels: The node's labels. A class that requires other labels is not hosted.
+        provided: The names of the types that the node provides. A class that needs another is not hosted.
 
     Raises:
         ConfigError: If there are more than `HOSTS_MAX` classes.
@@ -326,6 +331,7 @@ def hosted(modules: Sequence[str] | None, labels: Mapping[str, str]) -> frozense
         actor.name
         for actor in imported_types(lambda cls: modules is None or _is_within(cls.__module__, modules))
         if not actor.name.startswith(BUILT_IN)
+        and all(need in provided for need in needs_of(actor.cls))
         and (
             not isinstance(actor.options.placement, Labels)
             or all(labels.get(name) == value for name, value in actor.options.placement.wanted)

@@ -9,7 +9,8 @@ whichever thread wakes first. A suspension shows as a late check with almost no 
 also delays the check, but uses CPU time.
 
 An interactive session never gives its node up: IPython runs the loop only during a cell that awaits, and a notebook's
-cell may block it for as long as its author likes. The same holds between two calls of `run_until_complete`.
+cell may block it for as long as its author likes. The same holds between two calls of `run_until_complete`, and
+while a debugger holds the loop at a breakpoint.
 """
 
 from __future__ import annotations
@@ -36,6 +37,9 @@ BEAT = 0.25
 
 RECENT = 60.0
 """Seconds that `Watchdog.longest_stall` looks back."""
+
+_PROMPTS = frozenset({("pdb", "interaction"), ("pudb", "interaction"), ("pydevd", "do_wait_suspend")})
+"""The package and function in which a debugger waits for its user. ipdb uses pdb; PyCharm and debugpy use pydevd."""
 
 
 class Stall(NamedTuple):
@@ -105,6 +109,13 @@ class Watchdog:
         own = next((outer for outer, _ in traceback.walk_stack(frame) if is_application(outer)), frame)
         return Stall(seconds, place_of(own), "".join(traceback.format_stack(frame, limit=8)))
 
+    def _is_at_breakpoint(self) -> bool:
+        frame = sys._current_frames().get(self._watched)
+        return frame is not None and any(
+            (str(outer.f_globals.get("__name__")).partition(".")[0], outer.f_code.co_name) in _PROMPTS
+            for outer, _ in traceback.walk_stack(frame)
+        )
+
     def _lag(self, now: float) -> float:
         return max(self._late(now) - self._suspended_since_check(now), 0.0) if self._is_watching else 0.0
 
@@ -139,7 +150,8 @@ class Watchdog:
             self._log.warning(
                 "this process did not run: it was stopped, or its machine was; it goes on", for_seconds=round(paused, 1)
             )
-        if not self._loop.is_running() and not self._loop.is_closed():
+        is_idle = not self._loop.is_running() and not self._loop.is_closed()
+        if is_idle or (self._late(now) > 0 and self._is_at_breakpoint()):
             self._beat, self._suspended_at_beat = now, self._suspended
         beat, late = self._beat, self._late(now)
         if late >= self._stuck_after and not hasattr(builtins, "__IPYTHON__"):

@@ -49,3 +49,17 @@ def test_a_node_outlasts_the_pause_between_two_cells_of_a_shell() -> None:
         shell.run(asyncio.sleep(0.2))
         assert shell.run(node.ref(Calendar, "a").year()) > 2000
     assert "stopped" in repr(node)
+
+
+def test_the_loop_gets_its_clock_back_when_the_last_node_or_client_has_stopped() -> None:
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        async with Node(cluster=new_cluster(), discovery=[]) as node:
+            client = Client(node.address, cluster=node.cluster)
+            await client.start()
+        assert "time" in vars(loop)
+        await client.close()
+        assert "time" not in vars(loop)
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(main())

@@ -1,0 +1,156 @@
+"""`Providers`: opens and closes the values that a node supplies to its actors; see `actors.provided`.
+
+Each provider has a task of its own, in which it is called, entered and exited. anyio's task groups and the sessions
+built on them require that, and the tasks that a library starts there belong to no actor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
+from typing import Any, cast
+
+from ringcast.errors import ConfigError
+from ringcast.logger import get_logger
+
+from ...actors.provided import dependency_name
+from ...actors.signatures import signature
+
+Provider = Callable[[], object]
+
+
+def checked_providers(provide: object) -> dict[str, Provider]:
+    """Validate the option ``provide``, and return its providers by the names of their types, in order.
+
+    Raises:
+        ConfigError: If a key is not a type, or a value cannot be called without arguments.
+    """
+    if not isinstance(provide, Mapping):
+        raise ConfigError(f"provide={type(provide).__name__}: it takes a dict, such as {{AsyncEngine: open_engine}}")
+    providers: dict[str, Provider] = {}
+    for key, provider in cast("Mapping[object, object]", provide).items():
+        name = dependency_name(key)
+        if name is None:
+            raise ConfigError(f"provide has the key {key!r:.100}: a key is a class, a protocol or a NewType")
+        if name in providers:
+            raise ConfigError(f"provide has two types that are both called {name}: rename one")
+        if not callable(provider) or _is_context_manager(provider):
+            raise ConfigError(
+                f"the provider of {name} is an object of type {type(provider).__name__}, and has to be a function: "
+                f"give the function without calling it, or `lambda: value` for a value that exists"
+            )
+        try:
+            with contextlib.suppress(ValueError):  # some built-in classes have no signature
+                signature(provider).bind()
+        except TypeError as error:
+            raise ConfigError(
+                f"the provider of {name} is called without arguments ({error}): use a lambda or functools.partial. "
+                f"It can get an earlier provider's value with node.provided(…)"
+            ) from None
+        providers[name] = provider
+    return providers
+
+
+class Providers:
+    """The providers of one run of a node.
+
+    Attributes:
+        values: The values of the providers that are open, by the names of their types.
+    """
+
+    def __init__(self, providers: Mapping[str, Provider], node_id: str, on_lost: Callable[[], None]) -> None:
+        """Open nothing yet. `on_lost` is called if an open provider is cancelled, as by its own failing task group."""
+        self.values: dict[str, object] = {}
+        self._providers = providers
+        self._node_id = node_id
+        self._on_lost = on_lost
+        self._held: list[tuple[str, asyncio.Task[None], asyncio.Event]] = []
+        """For each provider that was called: its name, its task, and the event that makes it close."""
+
+    async def open(self) -> None:
+        """Open the providers in order. Call `close` afterwards, also after an error.
+
+        Raises:
+            ConfigError: If a provider fails.
+        """
+        for name, provider in self._providers.items():
+            opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            closing = asyncio.Event()
+            task = asyncio.create_task(self._hold(name, provider, opened, closing), name=f"provider of {name}")
+            self._held.append((name, task, closing))
+            try:
+                await opened
+            except asyncio.CancelledError:
+                task.cancel()
+                raise
+            except Exception as error:
+                raise ConfigError(
+                    f"node {self._node_id} cannot start, because the provider of {name} has failed: "
+                    f"{type(error).__name__}: {error}"
+                ) from error
+
+    async def close(self, patience: float) -> None:
+        """Close the providers in reverse order. One that takes more than `patience` seconds is cancelled."""
+        while self._held:
+            name, task, closing = self._held.pop()
+            closing.set()
+            await asyncio.wait([task], timeout=patience)
+            if not task.done():
+                self._log("a provider has not closed within drain_timeout, and is cancelled", name)
+                task.cancel()
+
+    async def _hold(self, name: str, provider: Provider, opened: asyncio.Future[None], closing: asyncio.Event) -> None:
+        try:
+            async with AsyncExitStack() as stack:
+                self.values[name] = await _opened(provider, stack)
+                if not opened.done():
+                    opened.set_result(None)
+                try:
+                    await closing.wait()
+                except asyncio.CancelledError:  # `asyncio.run` ends, or a task group of the provider has failed
+                    self._on_lost()
+                    await closing.wait()  # the actors stop first, unless the task group insists
+        except Exception as error:
+            if opened.done():
+                self._log("a provider has failed", name, exc_info=error)
+            else:
+                opened.set_exception(error)
+        finally:
+            self.values.pop(name, None)
+            opened.cancel()
+
+    def _log(self, what: str, name: str, **more: object) -> None:
+        get_logger("ringcast").error(what, node=self._node_id, provides=name, **more)
+
+
+async def _opened(provider: Provider, stack: AsyncExitStack) -> object:
+    """Call a provider and return its value. A context manager is entered on `stack`."""
+    call: Callable[[], Any] = provider
+    if inspect.isasyncgenfunction(provider):
+        call = contextlib.asynccontextmanager(provider)
+    elif inspect.isgeneratorfunction(provider):
+        call = contextlib.contextmanager(provider)
+    made = call()
+    if inspect.isawaitable(made) and not _is_context_manager(made):
+        made = await made
+    if not _is_context_manager(made):
+        return made
+    if isinstance(made, AbstractAsyncContextManager):
+        value = await stack.enter_async_context(cast("AbstractAsyncContextManager[object]", made))
+    else:
+        value = stack.enter_context(made)
+    is_own_value = value is None and type(cast(object, made)).__module__ != "contextlib"
+    return cast(object, made) if is_own_value else value
+
+
+def _is_context_manager(value: object) -> bool:
+    """Return whether entering `value` opens it. Entering a lock would take it, and a mock would give another mock."""
+    mock = sys.modules.get("unittest.mock")
+    if mock is not None and isinstance(value, mock.NonCallableMock):
+        return False
+    is_lock = any(base.__module__ in ("asyncio.locks", "threading", "_thread") for base in type(value).__mro__)
+    return isinstance(value, (AbstractAsyncContextManager, AbstractContextManager)) and not is_lock
