@@ -57,12 +57,12 @@ class _Names:
     def __set_name__(self, owner: type, attribute: str) -> None:
         for name in self._names:
             other = named_classes.get(name, owner)
-            if _definition(other) != _definition(owner):
+            if definition(other) != definition(owner):
                 raise TypeError(f"{owner!r} cannot be named {name!r}: {other!r} has that name")
         named_classes.update(dict.fromkeys(self._names, owner))
         given_names[owner] = self._names[0]
 
 
-def _definition(cls: type) -> tuple[str | None, str]:
+def definition(cls: type) -> tuple[str | None, str]:
     """Identify a class statement, which runs again when its module is reloaded or a script imports itself."""
     return main_module_name() if cls.__module__ in MAIN_MODULES else cls.__module__, cls.__name__

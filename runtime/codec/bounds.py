@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from ringcast.errors import CodecError
-from ringcast.values import dataclass
 
 from ...discovery.msgpack_check import LEVELS
 
@@ -20,8 +21,8 @@ class Bounds:
             `EXPANSION` times the packed size applies.
         hashed: Maximum entries in a dict or set whose keys are not all str or bytes; None for no limit. Python
             randomizes only those hashes, so a set of crafted integers can take quadratic time to build.
-        is_for_own_classes: Whether the peer may name only built-in exceptions, `ringcast.errors`, and classes of
-            packages that define actors. Their instances are then built by `constructors`.
+        is_for_own_classes: Whether the peer may name only built-in exceptions, `ringcast.errors`, classes of packages
+            that define actors, and those of `hints`. Their instances are then built by `constructors`.
     """
 
     levels: int = LEVELS

@@ -1,7 +1,7 @@
 """Serialization of buffers: bytearray, memoryview, and numpy arrays and scalars.
 
 Each value is split into metadata and one block of bytes. The codec's `bulk` callback either copies the block into the
-frame or sends it out of band, without copying. An inline block arrives as bytes. An out-of-band block arrives as a
+frame or sends it out of band; see `snapshot`. An inline block arrives as bytes. An out-of-band block arrives as a
 memoryview of the receive buffer; the value shares that buffer, and is writable if the buffer is.
 
 numpy is imported only when a numpy value is encountered.
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
 
+from .digests import either
 from .extensions import Code, NeedsPickle, TakeApart
 
 if TYPE_CHECKING:
@@ -85,6 +86,19 @@ def _size(value: object) -> int:
     return size if isinstance(size, int) else 0
 
 
+def snapshot(data: memoryview) -> memoryview:
+    """Return memory that keeps the content of `data` until it is sent: itself if nothing can change it, else a copy."""
+    owner: Any = data.obj
+    while owner is not None and owner.__class__ is not bytes:
+        if owner.__class__ is memoryview:
+            owner = owner.obj
+        elif owner.__class__.__module__ == "numpy" and not owner.flags.writeable:
+            owner = owner.base
+        else:
+            return memoryview(bytearray(data))
+    return data
+
+
 def take_apart_buffer(cls: type, bulk: BlockEncoder) -> TakeApart | None:
     """Return the encoder for values of exactly `cls`, or None if `cls` is not a buffer type."""
     if cls is bytearray:
@@ -107,6 +121,8 @@ def put_together_buffer(code: int, parts: Any) -> object:
         whole = _whole(parts)
         return whole if isinstance(whole, bytearray) else bytearray(parts)
     if code == Code.MEMORYVIEW:
+        if type(parts[2]) is type(parts[3]) is bytes:  # see `digest_parts`
+            return either(parts[3], parts[2])
         return _memoryview(*parts)
     if code == Code.NDARRAY:
         return _array(*parts)

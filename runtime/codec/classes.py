@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from ringcast.errors import CodecError
 
 from ...actors.actor import imported_types
 from ...actors.naming import find_class, import_class
+from .adapters import ADDRESSES, adapter_of
+from .hints import named_by_exposed_handlers, named_by_records
+from .records import derives
 from .scripts import adopted, script_class
 
 
@@ -22,6 +27,7 @@ class ClassResolver:
         self._may_import = may_import
         self._own_only = own_only
         self._classes: dict[str, type] = {}
+        self._adapted: dict[str, type] = {}
 
     def resolve(self, name: str, definition: bytes | None = None) -> type:
         """Return the class with this wire name; raise `CodecError` if it is unknown or not allowed.
@@ -49,9 +55,20 @@ class ClassResolver:
             if self._own_only and not _is_own(found):
                 raise CodecError(
                     f"a value of class {name!r} came from a client: it may send records and exceptions of the packages "
-                    "whose actors run here, and Python's own exceptions"
+                    "whose actors run here, Python's own exceptions, and what the hints of an exposed handler name. "
+                    "Name the class in such a hint, and do not import it only for type checkers"
                 )
             self._classes[name] = found
+        return found
+
+    def resolve_adapted(self, name: str) -> type:
+        """Like `resolve`, for a class of `adapters`. A client may also send those that its records' fields need."""
+        found = self._adapted.get(name)
+        if found is None:
+            found = find_class(name) if self._own_only else None
+            if found is None or not _is_field_type(found):
+                return self.resolve(name)
+            self._adapted[name] = found
         return found
 
     def is_settled(self, name: str) -> bool:
@@ -60,10 +77,25 @@ class ClassResolver:
 
 
 def _is_own(cls: type) -> bool:
-    """Return whether `cls` is a built-in or ringcast exception, or is from a package that defines actors."""
-    package = cls.__module__.partition(".")[0]
+    """Return whether `cls` is a built-in or ringcast exception, from a package that defines actors, or hinted."""
+    package = _package(cls)
     if package == "builtins":
         return issubclass(cls, Exception)
     if package == "ringcast":  # its built-in actors do not make it a package of the application
-        return cls.__module__ == "ringcast.errors"
-    return any(imported_types(lambda actor: actor.__module__.partition(".")[0] == package))
+        is_own = cls.__module__ == "ringcast.errors"
+    else:
+        is_own = derives(cls, "msgspec", "UnsetType") or any(imported_types(lambda actor: _package(actor) == package))
+    return is_own or any(cls in named for named in named_by_exposed_handlers())
+
+
+def _is_field_type(cls: type) -> bool:
+    """Return whether an exposed handler or a record of the application declares `cls`, or one of its bases."""
+    if cls in ADDRESSES:  # hints such as pydantic's `IPvAnyAddress` do not name them
+        return True
+    packages = {_package(actor.cls) for actor in imported_types()} - {"ringcast"}
+    bases = {base for base in cls.__mro__ if base is cls or adapter_of(base) is not None}
+    return any(bases & named for named in chain(named_by_exposed_handlers(), named_by_records(packages)))
+
+
+def _package(cls: type) -> str:
+    return cls.__module__.partition(".")[0]

@@ -6,8 +6,9 @@
 * The fast path is one Packer call. Two cases need a second pass, which replaces the value in copies of its containers.
   msgpack writes bytearray and memoryview as bytes, so output that contains a bin marker is checked again. msgpack also
   rejects a str with lone surrogates.
-* `pack_parts` keeps large buffers out of the frame, so that the transport can send them without copying.
-* Pickle is the fallback for other types, where allowed. Codecs for stored state never allow it.
+* `pack_parts` keeps large buffers out of the frame, so that the transport can send them in pieces.
+* Other types are `registered`, or pickled where that is allowed, or else written by `adapters`. Codecs for stored state
+  never allow pickle.
 
 Object identity is not preserved: a value that occurs twice arrives as two objects. Cyclic values are rejected, as is
 nesting deeper than `MAX_DEPTH` extensions or msgpack's limit of 1024 lists and dicts.
@@ -16,44 +17,59 @@ nesting deeper than `MAX_DEPTH` extensions or msgpack's limit of 1024 lists and 
 from __future__ import annotations
 
 import contextlib
+import copyreg
+import enum
+import functools
 import operator
 import uuid
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from types import FunctionType
 from typing import Any, cast
+from zoneinfo import ZoneInfo
 
 import msgpack
 
 from ringcast.errors import CodecError
+from ringcast.logger import get_logger
 
 from ...actors.naming import adopted_names
+from ...actors.props import Props
 from ...discovery.msgpack_check import LEVELS
 from . import extensions, pickles
+from .adapters import DumpedField, adapter_of, declares_fields, with_dumped_fields
 from .bounds import Bounds
 from .buffers import (
     OUT_OF_BAND,
     has_large_buffer,
     has_large_bytes,
+    snapshot,
     take_apart_buffer,
 )
 from .containers import CONTAINERS
 from .decoder import Decoder
+from .digests import Digest, digest_of, digest_parts
 from .error_parts import EditedError, take_apart_error
 from .explain import ACTOR_REFUSED, TOO_DEEP, explain, is_deeper_than
 from .extensions import Code, NeedsPickle, TakeApart
-from .local_objects import local_reason
+from .hints import classes_in, hints_of
+from .local_objects import WithOwnLocks, local_reason
 from .nesting import MAX_DEPTH, NESTED_FACTOR, check_levels, check_nested_bytes
-from .outdated import Outdated
+from .outdated import Outdated, renamed
 from .record_lists import SHORTEST, CompactFrame, Flatten, RecordList, flattener, replaced
 from .records import (
     RECORD_CODES,
     is_frozen_record,
+    is_plain_model,
+    model_maker,
     name_in_messages,
     take_apart_record,
 )
+from .registered import registered
 from .scripts import Selection, definition_of, script_name
-from .segments import as_one_buffer, joined
+from .unknown_fields import Undecoded, undecoded_in
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _Packer, _ExtType, _packb = _msgpack.Packer, _msgpack.ExtType, _msgpack.packb
@@ -74,6 +90,10 @@ _NUMBERS = frozenset({type(None), bool, int, float})
 _SCALARS = _NUMBERS | {str}
 _IMMUTABLE = _NUMBERS | {str, complex, bytes, uuid.UUID, Decimal, date, timedelta}
 _BUILT_IN = _IMMUTABLE | _NOT_PLAIN
+
+_FIXED_ZONES = frozenset({type(None), timezone, ZoneInfo})
+
+_log = get_logger(__name__)
 
 MEMBERS = Bounds()
 """The decoding limits for cluster members."""
@@ -115,20 +135,24 @@ class Codec(Decoder):
         self._ref_to_wire = ref_to_wire
         self._has_tracebacks = has_tracebacks
         self._defines = defines
-        self._take_apart: dict[type, TakeApart] = {**extensions.OF_TYPE, **({} if allow_pickle else CONTAINERS)}
-        self._take_apart[RecordList] = Code.RECORDS, self._record_list_parts
+        self._take_apart: dict[type, TakeApart] = {
+            **extensions.OF_TYPE,
+            **({} if allow_pickle else CONTAINERS | extensions.IN_STANDARD_ZONES),
+            RecordList: (Code.RECORDS, self._record_list_parts),
+            Digest: (Code.MEMORYVIEW, digest_parts),
+            DumpedField: (Code.FIELD, DumpedField.parts),
+        }
         self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
         self._with_scripts: dict[bool, Codec] = {}
-        self._frozen: dict[type, bool] = {}
+        self._copiers: dict[type, Callable[[Any], object]] = {datetime: self._copied_time, time: self._copied_time}
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
         self._is_deep = False  # whether a large payload was packed at a depth where `check_nested_bytes` may fail
         self._defined: set[tuple[type, int]] = set()  # script classes whose definition is in this frame, by depth
         self._out_of_band: list[memoryview] | None = None  # collects out-of-band buffers during `pack_parts`
-        self._buffer_count = 0  # less than their number if one consists of several `segments`
         self._stops_at_large = False  # true during the first attempt of `pack_parts`
-        self._check_surrogates = False  # true while checking each str for lone surrogates
+        self._is_slow = False  # true in the pass that checks each str for lone surrogates, and each declared field
 
     def with_scripts(self, *, own: bool = True) -> Codec:
         """Return a codec like this one that attaches definitions to the classes of `scripts`, if pickle is allowed.
@@ -142,8 +166,8 @@ class Codec(Decoder):
             )
         return self._with_scripts.get(own, self)
 
-    def _variant(self, *, allow_pickle: bool, defines: Selection | None = None) -> Codec:
-        return Codec(
+    def _variant(self, *, allow_pickle: bool, defines: Selection | None = None, of: type[Codec] | None = None) -> Codec:
+        return (of or Codec)(
             allow_pickle=allow_pickle,
             ref_type=self._ref_type,
             ref_to_wire=self._ref_to_wire,
@@ -153,6 +177,19 @@ class Codec(Decoder):
             has_tracebacks=self._has_tracebacks,
             defines=defines,
         )
+
+    @functools.cached_property
+    def _trial(self) -> Codec:
+        """A codec like this one, with which values can be tried while this one is packing."""
+        return self._variant(allow_pickle=self._allow_pickle)
+
+    @functools.cached_property
+    def _prober(self) -> Codec:
+        return self._variant(allow_pickle=self._allow_pickle, of=_Prober)
+
+    @functools.cached_property
+    def _describer(self) -> Codec:
+        return self._variant(allow_pickle=False, of=_Describer)
 
     @property
     def allows_pickle(self) -> bool:
@@ -206,11 +243,10 @@ class Codec(Decoder):
         check_levels(data)
 
     def pack_parts(self, frame: object, values: object = None) -> tuple[bytes, list[memoryview]]:
-        """Pack `frame` without its large buffers; return the packed bytes and the uncopied buffers.
+        """Pack `frame` without its large buffers; return the packed bytes and these buffers.
 
-        Every bytes, bytearray, memoryview, numpy array and pickle of at least `OUT_OF_BAND` bytes is left out. A
-        non-contiguous one is copied once. The buffers share the values' memory, so mutating a value before it is sent
-        changes the message. A pickle may take several of the returned views; see `segments`.
+        Every bytes, bytearray, memoryview, numpy array and pickle of at least `OUT_OF_BAND` bytes is left out. Each
+        buffer is a `snapshot`, so changing a value afterwards does not change the message.
 
         Args:
             frame: A list.
@@ -229,12 +265,11 @@ class Codec(Decoder):
             finally:
                 self._stops_at_large = False
         apart: list[memoryview] = []
-        self._out_of_band, self._buffer_count = apart, 0
+        self._out_of_band = apart
         try:
             return self._pack_plain(self._plain(frame)), apart
         except Exception:
             apart.clear()
-            self._buffer_count = 0
             try:
                 return self._pack_slowly(frame), apart
             except CodecError:
@@ -297,6 +332,42 @@ class Codec(Decoder):
             parts.append({"definition": definition_of(records.cls)})
         return parts
 
+    def digest(self, value: object) -> bytes:
+        """Return a digest that equal values have in every process; see `digests`. Raise as `pack` does."""
+        return digest_of(self.pack(value), lambda: self._describer.pack(value))
+
+    def with_dumped_fields(self, record: object, content: Any, owner: str | None = None) -> Any:
+        """Return a record's content, in which pydantic or msgspec has written the fields that this codec refuses."""
+        if not declares_fields(type(record)):
+            return content
+        return with_dumped_fields(record, content, owner, self._prober._refusal)
+
+    def decoded_for(self, function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return stored arguments of `function`, with each `Undecoded` record as the one hinted class that it fits.
+
+        Raises:
+            CodecError: If one fits no class that the hints of `function` name, or several.
+        """
+        if not any(undecoded_in(list(args))):
+            return args
+        hints = [hint for name, hint in hints_of(function).items() if name != "return"]
+        return tuple(self.unpack_leniently(self.pack(list(args)), functools.partial(renamed, classes_in(hints))))
+
+    def props_arguments(self, args: Sequence[Any], kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Return the arguments of `props` for packing, in a form that lets objects have unused locks of their own."""
+        return list(map(self._with_own_locks, args)), {name: self._with_own_locks(it) for name, it in kwargs.items()}
+
+    def _with_own_locks(self, value: object) -> object:
+        if type(value) in _IMMUTABLE or not self._allow_pickle or local_reason(type(value)):
+            return value
+        if self._trial._refusal(value) is None or self._trial._refusal(WithOwnLocks(value)):
+            return value
+        _log.warning(
+            "an argument of props has a lock or queue; the actor gets a copy, which it shares with nobody",
+            argument=type(value).__qualname__,
+        )
+        return WithOwnLocks(value)
+
     def copy(self, value: object) -> object:
         """Copy `value` for another actor on this node. Immutable values may be shared.
 
@@ -310,40 +381,66 @@ class Codec(Decoder):
         except CodecError:
             raise self.explain(value, "value") from None
 
-    def _copied(self, value: object) -> object:
-        kind = type(value)
-        if kind in _IMMUTABLE or isinstance(value, self._ref_type):
+    def _copied(self, value: Any) -> object:
+        kind = type(cast("object", value))
+        if kind in _IMMUTABLE:
             return value
-        if kind is tuple:  # e.g. a call's arguments: copy only the mutable items
-            items = cast("tuple[object, ...]", value)
-            return items if _IMMUTABLE.issuperset(map(type, items)) else tuple(map(self._copied, items))
         # Flat containers of immutable values need no codec.
-        if kind is dict:
-            mapping = cast("dict[object, object]", value)
-            if _IMMUTABLE.issuperset([*map(type, mapping), *map(type, mapping.values())]):
-                return mapping.copy()
-        elif kind is list:
-            elements = cast("list[object]", value)
-            if _IMMUTABLE.issuperset(map(type, elements)):
-                return elements.copy()
-        elif self._is_shareable(value):
+        if kind is list:
+            if _IMMUTABLE.issuperset(map(type, value)):
+                return value.copy()
+        elif kind is tuple:  # e.g. a call's arguments: copy only the mutable items
+            return value if _IMMUTABLE.issuperset(map(type, value)) else tuple(map(self._copied, value))
+        elif kind is dict:
+            if _IMMUTABLE.issuperset([*map(type, value), *map(type, value.values())]):
+                return value.copy()
+        elif copier := self._copiers.get(kind):
+            return copier(value)
+        elif isinstance(value, self._ref_type):
             return value
-        head, apart = (self.pack_compact if kind is list else self.pack_parts)(value, (value,))
+        elif kind in self._take_apart:  # it is known that the class can be sent
+            copier = self._copiers[kind] = self._copier_for(kind)
+            return copier(value)
+        return self._repacked(value)
+
+    def _repacked(self, value: Any) -> object:
+        head, apart = (self.pack_compact if value.__class__ is list else self.pack_parts)(value, (value,))
         if not apart:
             return self.unpack(head)
-        # Bytes objects are immutable and may be shared; any other memory may not.
-        own = [part if type(memoryview(part).obj) is bytes else bytearray(part) for part in joined(apart)]
-        return self.unpack_parts(head, own)
+        # A bytes object may be shared, and a bytearray is a snapshot. A read-only array must become writable.
+        return self.unpack_parts(head, [it if type(it.obj) in (bytes, bytearray) else bytearray(it) for it in apart])
 
-    def _is_shareable(self, value: object) -> bool:
-        """Return whether `value` is a frozen record of immutable values, of a class known to be serializable."""
-        kind = type(value)
-        is_frozen = self._frozen.get(kind)
-        if is_frozen is None:
-            if kind not in self._take_apart:
-                return False
-            is_frozen = self._frozen[kind] = is_frozen_record(kind)
-        return is_frozen and _IMMUTABLE.issuperset(map(type, vars(value).values()))
+    def _copier_for(self, cls: type[Any]) -> Callable[[Any], object]:
+        """Return the function that copies instances of a class, for some classes without packing them."""
+        code = self._take_apart[cls][0]
+        if code == Code.ENUM and issubclass(cls, enum.Enum):
+            return lambda member: member
+        if code == Code.DATACLASS and is_frozen_record(cls):
+            return self._copied_frozen
+        if code != Code.MODEL or not is_plain_model(cls):
+            return self._repacked
+        make, copied = model_maker(cls), self._copied
+
+        def copy_model(model: Any) -> object:
+            fields, extra, private = model.__dict__.copy(), model.__pydantic_extra__, model.__pydantic_private__
+            try:
+                for name, value in fields.items():
+                    if type(value) not in _IMMUTABLE:
+                        fields[name] = copied(value)
+                if extra is not None or private is not None:
+                    extra, private = copied(extra), copied(private)
+            except CodecError:  # the model's own serializer may know the value
+                return self._repacked(model)
+            return make(fields, model.__pydantic_fields_set__.copy(), extra, private)
+
+        return copy_model
+
+    def _copied_frozen(self, record: object) -> object:
+        return record if _IMMUTABLE.issuperset(map(type, vars(record).values())) else self._repacked(record)
+
+    def _copied_time(self, value: datetime | time) -> object:
+        zone = type(value.tzinfo)
+        return value if zone in _FIXED_ZONES or zone.__module__.startswith("pydantic_core") else self._repacked(value)
 
     def explain(self, value: object, root: str) -> CodecError:
         """Return an error that says which part of `value` cannot be serialized, and why.
@@ -382,7 +479,7 @@ class Codec(Decoder):
 
     def _pack_slowly(self, value: object) -> bytes:
         """Pack `value`, checking every str for lone surrogates. Errors have a reason but no path."""
-        self._check_surrogates = True
+        self._is_slow = True
         try:
             return self._pack_plain(self._plain(value))
         except (CodecError, _LargeBuffer):
@@ -392,7 +489,7 @@ class Codec(Decoder):
         except Exception as error:
             raise CodecError(TOO_DEEP if "recursion limit" in str(error) else str(error)) from error
         finally:
-            self._check_surrogates = False
+            self._is_slow = False
 
     def _refusal(self, value: object) -> str | None:
         try:
@@ -413,7 +510,12 @@ class Codec(Decoder):
                 raise CodecError(TOO_DEEP)
             self._packers.append(self._packer())
         pack = self._packers[depth]
-        code, take_apart = self._take_apart.get(type(value)) or self._take_apart_for(value)
+        known = self._take_apart.get(type(value))
+        if known is None:
+            if type(value) is Undecoded:
+                return _ExtType(value.code, value.payload)
+            known = self._take_apart_for(value)
+        code, take_apart = known
         self._depth = depth + 1
         try:
             if depth == _DEPTH_CHECK_AT and is_deeper_than(_REMAINING_DEPTH_MAX, value):
@@ -425,7 +527,10 @@ class Codec(Decoder):
                 if not self._allow_pickle:
                     raise CodecError(str(reason)) from None
                 code, parts = Code.PICKLE, self._pickle(value)
-            if self._out_of_band is not None or self._check_surrogates:
+            if self._out_of_band is not None or self._is_slow:
+                if self._is_slow and code in RECORD_CODES:
+                    name, content, *extras = cast("list[Any]", parts)
+                    parts = [name, self.with_dumped_fields(value, content, name), *extras]
                 data = pack(self._plain(parts))
             else:
                 data = pack(parts)
@@ -460,6 +565,8 @@ class Codec(Decoder):
             known: TakeApart | None = (Code.REF, self._ref_to_wire)
         elif self._actor_type is not None and issubclass(kind, self._actor_type):
             raise CodecError(ACTOR_REFUSED)
+        elif registration := registered(kind):
+            known = Code.REGISTERED, registration.parts
         elif reason := local_reason(kind):
             raise CodecError(reason)
         elif isinstance(value, Outdated):
@@ -467,17 +574,27 @@ class Codec(Decoder):
         elif type in kind.__mro__:
             known = Code.CLASS, self._class_parts
         elif kind.__module__ == "freezegun.api":  # its dates stand in for plain ones, also in stored state
-            known = extensions.OF_TYPE.get(kind.__mro__[1])
+            known = self._take_apart.get(kind.__mro__[1])
+        elif kind is WithOwnLocks:
+            known = None
         else:
             known = take_apart_buffer(kind, self._bulk) or self._take_apart_named(kind)
-        if known is not None:
-            self._take_apart[kind] = known
-            return known
-        if self._allow_pickle:
-            return Code.PICKLE, self._pickle
+        if known is None:
+            if self._allow_pickle:
+                return Code.PICKLE, self._pickle
+            known = self._take_apart_foreign(kind)
+        self._take_apart[kind] = known
+        return known
+
+    def _take_apart_foreign(self, cls: type) -> TakeApart:
+        """Return the encoder for a class that would otherwise need pickle; raise `CodecError` if there is none."""
+        if uuid.UUID in cls.__mro__ and cls.__module__.startswith("asyncpg."):  # it stands in for a plain one
+            return extensions.OF_TYPE[uuid.UUID]
+        if (adapter := adapter_of(cls)) and (name := name_in_messages(cls, has_pickle=False)):
+            return Code.ADAPTED, lambda value: [name, adapter.dump(value)]
         raise CodecError(
-            f"a {kind.__module__}.{kind.__qualname__} cannot travel without pickle: send plain values, or a "
-            "dataclass of a module that both nodes import"
+            f"a {cls.__module__}.{cls.__qualname__} cannot travel without pickle: send plain values or a dataclass of "
+            "a module that both nodes import, or teach ringcast the type with `ringcast.register`"
         )
 
     def _take_apart_named(self, cls: type) -> TakeApart | None:
@@ -487,6 +604,8 @@ class Codec(Decoder):
             return None
         is_error = BaseException in cls.__mro__
         known = take_apart_error(name, self._has_tracebacks) if is_error else take_apart_record(cls, name)
+        if known is not None and cls is Props:
+            return known[0], functools.partial(self._props_parts, name)
         if known is None or not (self._defines and self._defines(cls)):
             return known
         code, take_apart = known
@@ -500,6 +619,10 @@ class Codec(Decoder):
             return [*parts[:2], dict(*parts[2:], definition=definition_of(cls))]
 
         return code, with_definition
+
+    def _props_parts(self, name: str, props: Props[Any]) -> object:
+        args, kwargs = self.props_arguments(props.args, props.kwargs)
+        return [name, {"cls": props.cls, "args": tuple(args), "kwargs": kwargs}]
 
     def _plain(self, value: object) -> object:
         """Replace values that msgpack would mishandle by extensions, copying the containers that hold them.
@@ -525,8 +648,8 @@ class Codec(Decoder):
         if kind is bytearray or kind is memoryview:
             return self._encode(value)
         if kind is bytes and self._out_of_band is not None and len(cast("bytes", value)) >= OUT_OF_BAND:
-            return self._add_out_of_band([memoryview(cast("bytes", value))], Code.BYTES_APART)
-        if kind is str and self._check_surrogates and not _is_utf8(cast("str", value)):
+            return self._add_out_of_band(memoryview(cast("bytes", value)), Code.BYTES_APART)
+        if kind is str and self._is_slow and not _is_utf8(cast("str", value)):
             return self._encode(value)
         return value
 
@@ -535,7 +658,7 @@ class Codec(Decoder):
         return (
             not _NOT_PLAIN.isdisjoint(kinds)
             or (self._out_of_band is not None and bytes in kinds)
-            or (self._check_surrogates and str in kinds)
+            or (self._is_slow and str in kinds)
         )
 
     def _goes_out_of_band(self, size: int) -> bool:
@@ -544,12 +667,12 @@ class Codec(Decoder):
         return size >= OUT_OF_BAND and self._out_of_band is not None
 
     def _bulk(self, data: memoryview) -> object:
-        return self._add_out_of_band([data], Code.APART) if self._goes_out_of_band(data.nbytes) else bytes(data)
+        return self._add_out_of_band(snapshot(data), Code.APART) if self._goes_out_of_band(data.nbytes) else bytes(data)
 
-    def _add_out_of_band(self, segments: list[memoryview], code: Code) -> object:
-        cast("list[memoryview]", self._out_of_band).extend(segments)
-        self._buffer_count += 1
-        return _ExtType(int(code), _packb(self._buffer_count - 1))
+    def _add_out_of_band(self, data: memoryview, code: Code) -> object:
+        apart = cast("list[memoryview]", self._out_of_band)
+        apart.append(data)
+        return _ExtType(int(code), _packb(len(apart) - 1))
 
     def _class_parts(self, cls: type) -> object:
         """Return the wire name of an importable actor class, or the pickle of any other class."""
@@ -562,10 +685,42 @@ class Codec(Decoder):
         return self._pickle(cls)
 
     def _pickle(self, value: object) -> object:
-        segments = pickles.dump_segments(value, self._ref_type, self._ref_to_wire, self._actor_type, self._defines)
-        if not self._goes_out_of_band(sum(map(len, segments))):
-            return b"".join(segments)
-        return self._add_out_of_band(as_one_buffer(segments), Code.BYTES_APART)
+        data = pickles.dumps(value, self._ref_type, self._ref_to_wire, self._actor_type, self._defines)
+        return self._add_out_of_band(memoryview(data), Code.BYTES_APART) if self._goes_out_of_band(len(data)) else data
+
+
+class _Prober(Codec):
+    """Tries the value of a declared field. It skips nested records that declare fields, for these try their own."""
+
+    def _take_apart_named(self, cls: type) -> TakeApart | None:
+        known = super()._take_apart_named(cls)
+        return (Code.TUPLE, lambda _: None) if known is not None and declares_fields(cls) else known
+
+
+class _Describer(Codec):
+    """Packs values only for their digest: in place of a pickle, what the pickle would be made of."""
+
+    def _take_apart_foreign(self, cls: type) -> TakeApart:
+        try:
+            return super()._take_apart_foreign(cls)
+        except CodecError:
+            return Code.TUPLE, self._reduced
+
+    def _reduced(self, value: Any) -> object:
+        if isinstance(value, FunctionType):
+            return self._pickle(value)
+        reduce = copyreg.dispatch_table.get(value.__class__)
+        reduced: Any = reduce(value) if reduce else value.__reduce_ex__(4)
+        if isinstance(reduced, str):
+            return [reduced, getattr(value, "__module__", None)]
+        make, args, state, items, pairs = (*reduced, None, None, None)[:5]
+        if isinstance(value, set | frozenset):
+            args = [set(cast("set[object]", value))]
+        entries: list[Any] = list(pairs or ())
+        return [make, args, state, list(items or ()), entries if isinstance(value, OrderedDict) else dict(entries)]
+
+    def _class_parts(self, cls: type) -> object:
+        return f"{cls.__module__}:{cls.__qualname__}"
 
 
 def _is_utf8(text: str) -> bool:

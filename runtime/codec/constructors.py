@@ -2,8 +2,8 @@
 
 A member's records are restored directly from their fields (see `records`), because the constructor ran at the sender. A
 client is not trusted to have run it. Its values therefore pass through the constructor, ``__post_init__`` and pydantic
-or msgspec validation again. Fields with ``init=False``, private attributes and other instance attributes are never
-taken from a client.
+or msgspec validation again. Fields with ``init=False``, private attributes and other instance attributes are not taken
+from a client, and a record is rejected if they come out differently. `trust_clients` lifts these rules for a class.
 
 The constructor receives the fields of an already constructed record, so it must be idempotent: one that converts euros
 to cents would convert twice. Such records are detected by comparison and rejected.
@@ -11,29 +11,43 @@ to cents would convert twice. Such records are detected by comparison and reject
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import inspect
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from dataclasses import dataclass
+from functools import cached_property, partial
 from types import MappingProxyType
-from typing import Any, cast, get_args
+from typing import Any, TypeVar, cast, get_args
 
 from ringcast.errors import CallError, CodecError, StoreError
-from ringcast.values import dataclass
 
 from ...actors.naming import wire_name
 from ...actors.signatures import signature
 from .error_parts import check_fields, content_of_error
 from .extensions import Code
-from .records import check_names, derives, fields_of, namedtuple_items, put_together_record
+from .records import (
+    check_names,
+    content_of,
+    declared_names,
+    derives,
+    fields_of,
+    namedtuple_items,
+    put_together_record,
+    restore_attributes,
+    slot_names,
+)
+from .unknown_fields import is_attribute
 
-__all__ = ["construct_error", "construct_record"]
+__all__ = ["construct_error", "construct_record", "trust_clients"]
 
+C = TypeVar("C", bound=type)
 Values = dict[str, Any]
 
+_TRUST_WHOLE = "have clients send plain values, or skip all its checks with @ringcast.trust_clients()"
 _NOTHING: Any = object()
 _VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 _BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
@@ -63,14 +77,97 @@ class _Constructor:
 _constructors: weakref.WeakKeyDictionary[type, _Constructor] = weakref.WeakKeyDictionary()
 
 
-def construct_record(code: int, cls: type[Any], content: Any) -> object:
-    """Build a client's record through its constructor.
+_TRUSTED, _TRUSTED_WHOLE = "__ringcast_trusted__", "__ringcast_trusted_whole__"
+
+
+def trust_clients(*names: str) -> Callable[[C], C]:
+    """Let clients set fields of a record that its constructor would set or change.
+
+    A client's record is built by its constructor again, and refused unless it comes out as it was sent::
+
+        @trust_clients("id")
+        @dataclass
+        class Order:
+            item: str
+            id: UUID = field(init=False, default_factory=uuid4)
+
+    Args:
+        names: The fields and attributes that are taken as sent, after the constructor has run. They can hold any value.
+            With no names, the whole record is taken as sent, and no constructor or validator runs. Subclasses inherit
+            names, but not that.
 
     Raises:
-        CodecError: If the constructor rejects the fields or cannot be called with them.
+        TypeError: If the class is not a dataclass, pydantic model, msgspec Struct or named tuple, or lacks a name.
+    """
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError('trust_clients takes names of fields: write @trust_clients("id"), or @trust_clients() for all')
+
+    def decorate(cls: Any) -> Any:
+        code, _ = (content_of(cls) if isinstance(cls, type) else None) or (0, None)
+        if code not in _MAKERS:
+            raise TypeError(f"@trust_clients is for records, not {cls!r}; write it above @dataclass")
+        if code == Code.NAMEDTUPLE and names:
+            raise TypeError(f"{cls.__qualname__} is a named tuple, whose fields cannot be set: write @trust_clients()")
+        for name in names:
+            if name not in (*declared_names(code, cls), *slot_names(cls)) and not is_attribute(cls, name):
+                raise TypeError(f"trust_clients({name!r}): {cls.__qualname__} has no such field")
+        setattr(cls, _TRUSTED, frozenset({*getattr(cls, _TRUSTED, ()), *names}))
+        setattr(cls, _TRUSTED_WHOLE, not names)
+        return cls
+
+    return decorate
+
+
+def construct_record(code: int, cls: type[Any], content: Any, attributes: Any) -> object:
+    """Build a client's record through its constructor. `attributes` are those of its extras.
+
+    Raises:
+        CodecError: If the constructor rejects the fields, cannot be called with them, or makes another record of them.
     """
     make = _MAKERS.get(code)
-    return put_together_record(code, cls, content) if make is None else _guarded(cls, partial(make, cls, content))
+    if make is None or vars(cls).get(_TRUSTED_WHOLE):
+        record = put_together_record(code, cls, content)
+        if attributes and code in (Code.DATACLASS, Code.STRUCT):
+            restore_attributes(record, attributes)
+        return record
+    return _guarded(cls, lambda: _as_sent(make(cls, content), code, content, attributes))
+
+
+def _as_sent(made: Any, code: int, content: Any, attributes: Values) -> object:
+    """Set what a new record's class trusts clients with, and check the rest that its constructor was not given."""
+    cls = type(cast("object", made))
+    if code == Code.NAMEDTUPLE:
+        sent: Values = content[1] or {}
+    elif code == Code.MODEL:
+        sent = content["__dict__"] | (content.get("__pydantic_private__") or {})
+    else:
+        sent = content | attributes
+    check_names(sent)
+    trusted = _trusted(cls)
+    for name in trusted & sent.keys():
+        if name in getattr(cls, "__private_attributes__", ()):
+            made.__pydantic_private__[name] = sent[name]
+        elif code == Code.STRUCT and name in content:
+            sys.modules["msgspec"].structs.force_setattr(made, name, sent[name])
+        else:
+            object.__setattr__(made, name, sent[name])
+    if code == Code.DATACLASS:
+        declared = {name: field.init for name, field in fields_of(cls).items()}
+    else:
+        declared = {} if code == Code.NAMEDTUPLE else dict.fromkeys(declared_names(code, cls), True)
+    derived = {  # all but the constructor's arguments, and the fields that only a newer client has
+        name: value
+        for name, value in sent.items()
+        if not declared.get(name)
+        and not isinstance(getattr(cls, name, None), cached_property)
+        and (name in declared or name in attributes or hasattr(made, name) or is_attribute(cls, name))
+    }
+    _refuse_changed(cls, _changed(made, derived))
+    return made
+
+
+def _trusted(cls: type) -> frozenset[str]:
+    return getattr(cls, _TRUSTED, frozenset[str]())
 
 
 def construct_error(cls: type, content: Any) -> BaseException:
@@ -89,6 +186,8 @@ def _guarded(cls: type, make: Callable[[], object]) -> object:
         raise
     except BaseException as error:  # a constructor that calls `sys.exit` must not stop this node
         what = f"{wire_name(cls)} refuses what a client has sent: {type(error).__name__}: {error}"
+        if isinstance(error, TypeError | AttributeError) and not issubclass(cls, BaseException):
+            what += f". If its constructor cannot read its own result, {_TRUST_WHOLE}"
         raise CodecError(what) from error
 
 
@@ -110,11 +209,12 @@ def _construct_checked(cls: type, received: Values, make: Callable[[Values], Any
 
 
 def _changed(made: object, values: Mapping[str, object]) -> list[str]:
-    return [
+    changed = [
         name
         for name, value in values.items()
         if (now := getattr(made, name, _NOTHING)) is not value and not _is_same(now, value)
     ]
+    return changed and [name for name in changed if name not in _trusted(type(made))]
 
 
 def _is_same(one: object, other: object) -> bool:
@@ -127,12 +227,17 @@ def _is_same(one: object, other: object) -> bool:
     return same if isinstance(same, bool) else repr(one) == repr(other)  # arrays compare element by element
 
 
-def _refuse_changed(cls: type, names: Iterable[str]) -> None:
-    if changed := ", ".join(names):
-        raise CodecError(
-            f"a client has sent a {wire_name(cls)}, and its constructor makes something else of the {changed} that it "
-            f"has: make the constructor idempotent, or have clients send plain values"
-        )
+def _refuse_changed(cls: type, names: list[str]) -> None:
+    if not names:
+        return
+    trusted = "" if tuple in cls.__mro__ else ", ".join(map(repr, names))
+    advice = f"have clients send plain values, or let them set it with @ringcast.trust_clients({trusted:.200})"
+    if BaseException in cls.__mro__:
+        advice = "make the constructor idempotent, or have clients send plain values"
+    raise CodecError(
+        f"a client has sent a {wire_name(cls)}, and its constructor makes something else of the "
+        f"{', '.join(names):.200} that it has: {advice}"
+    )
 
 
 def _constructor_of(cls: type[Any]) -> _Constructor:
@@ -180,7 +285,7 @@ def _call(cls: type[Any], values: Values, positional: int = 0) -> Any:
         elif name not in values and parameter.default is parameter.empty:
             raise CodecError(
                 f"a {wire_name(cls)} cannot be made of what a client has sent: its constructor takes {name!r}, which "
-                f"is missing: have clients send plain values"
+                f"is missing: {'have clients send plain values' if issubclass(cls, BaseException) else _TRUST_WHOLE}"
             )
         elif kind is inspect.Parameter.POSITIONAL_ONLY:
             args.append(values.pop(name, parameter.default))
@@ -247,20 +352,48 @@ def _model(cls: type[Any], content: Any) -> object:
         # Defaults need not pass validation, so omit fields that still have theirs.
         if name in fields and (name in was_set or not _is_same(value, fields[name].default)):
             given[name] = value
-    made = _construct_checked(cls, given, partial(_validated, cls))
+    try:
+        made = _construct_checked(cls, given, partial(_validated, cls))
+    except Exception:
+        made = _validated_as_dumped(cls, given)
+        if made is None:
+            raise
     object.__setattr__(made, "__pydantic_fields_set__", {name for name in given if name in was_set})
     return made
 
 
 def _validated(cls: type[Any], values: Values) -> Any:
+    if coded := _model_form_of(cls).coded & values.keys():
+        values = values | _dumped(cls, {name: values[name] for name in coded})
+    return _validate(cls, values)
+
+
+def _validate(cls: type[Any], values: Values) -> Any:
     if getattr(cls, "__pydantic_root_model__", False):
         return cls.model_validate(values["root"]) if values else cls()
     form = _model_form_of(cls)
-    if coded := form.coded & values.keys():
-        values = values | _encode_inputs(cls, {name: values[name] for name in coded})
     if form.aliases is None:
         return cls.model_validate(values, by_alias=False, by_name=True)
     return cls.model_validate({form.aliases.get(name, name): value for name, value in values.items()})
+
+
+def _validated_as_dumped(cls: type[Any], values: Values) -> Any:
+    """Validate what the model's serializers write, which validators may expect; None unless that gives `values`."""
+    for mode in ("python", "json"):
+        with contextlib.suppress(Exception):
+            dumped = _dumped(cls, values, mode)
+            made = _validate(cls, dumped if mode == "python" else _with_secrets(dumped, values))
+            if not _changed(made, {name: value for name, value in values.items() if _has_equality(value)}):
+                return made
+    return None
+
+
+def _with_secrets(dumped: Values, values: Values) -> Values:
+    return dumped | {name: value for name, value in values.items() if hasattr(value, "get_secret_value")}
+
+
+def _has_equality(value: object) -> bool:
+    return value is None or cast("object", type(value).__eq__) is not object.__eq__
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,14 +444,17 @@ def _is_coded(kinds: Iterable[Any]) -> bool:
 _CODED = frozenset({"EncodedBytes", "EncodedStr", "Json"})
 
 
-def _encode_inputs(cls: type[Any], values: Values) -> Values:
-    """Encode the values of `Json` and Base64 fields back into their input form."""
+def _dumped(cls: type[Any], values: Values, mode: str = "python") -> Values:
+    """Write fields in their input form, which for `Json` and Base64 fields differs from their values."""
     holder: Any = cast("Any", cls).__new__(cls)
     state = {"__dict__": values, "__pydantic_fields_set__": set(values)}
     holder.__setstate__(state | {"__pydantic_extra__": None, "__pydantic_private__": None})
     pydantic: Any = sys.modules["pydantic"]
-    dumped: Values = pydantic.BaseModel.model_dump(holder, include=set(values), round_trip=True, by_alias=False)
-    return dumped
+    options: Values = {"mode": mode, "round_trip": True, "by_alias": False, "warnings": False}
+    if cls.__pydantic_root_model__:
+        return {"root": pydantic.BaseModel.model_dump(holder, **options)}
+    dumped: Values = pydantic.BaseModel.model_dump(holder, include=set(values), **options)
+    return values | dumped
 
 
 def _alias(field: Any) -> str | None:

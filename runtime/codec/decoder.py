@@ -4,20 +4,28 @@ Input is never trusted. `unpack` raises only `CodecError`, and imports no module
 value takes at most `EXPANSION` times its packed size, and briefly eight times more for nested extensions. To ensure
 this, declared lengths are checked before allocation (see `msgpack_check`) and each extension's parts are type-checked.
 `Bounds` sets tighter limits for non-members.
+
+A field that only newer code has may hold a value of a class that only newer code has. So after a failure, the decoder
+makes a second, *sparing* pass, in which a failed extension becomes an `Undecoded`. That is an error unless it stands in
+such a field. Stored data keeps it there, and a message loses that field.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
 from typing import Any, cast
 
 import msgpack
 
 from ringcast.errors import CodecError
 
+from ...actors.naming import wire_name
 from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from . import extensions, pickles
+from .adapters import DumpedField, declares_fields, load_field, put_together_adapted
 from .bounds import Bounds
 from .buffers import (
     BUFFER_CODES,
@@ -36,12 +44,16 @@ from .outdated import outdated
 from .record_lists import put_together_records
 from .records import (
     RECORD_CODES,
-    check_nothing_dropped,
+    fields_in,
+    missing_in,
     put_together_record,
     record_builder,
     restore_attributes,
+    unknown_in,
 )
-from .segments import Buffer, joined
+from .registered import put_together_registered
+from .segments import Buffer
+from .unknown_fields import Undecoded, check_not_renamed, keeps_them_in_dict, undecoded_in
 from .unpacker import FrameUnpacker, may_declare_long_list
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
@@ -55,6 +67,8 @@ MAX_FRAME_BYTES = 1 << 27
 
 _READ_SIZE = 1 << 14
 """Initial buffer size of an unpacker in bytes; msgpack's default is 1 MiB."""
+
+_NO_EXTRAS: Mapping[str, Any] = MappingProxyType({})
 
 Substitute = Callable[[int, Any, CodecError], object]
 """Takes the code, the parts and the error of an extension that cannot be rebuilt; returns a replacement or raises."""
@@ -85,6 +99,9 @@ class Decoder:
         self._nested_left: int = 0  # bytes that further nested payloads may have
         self._substitute: Substitute | None = None
         self._is_stored = False
+        self._constructs = bounds.is_for_own_classes  # whether records pass through their constructors
+        self._hook: Callable[[int, bytes], object] = self._decode  # msgpack's `ext_hook`; see `_sparing`
+        self._undecoded: list[Undecoded] | None = None  # during a sparing pass, those of the open extensions
         self._received: Sequence[Buffer] = ()
         self._put_together: dict[int, Callable[[Any], object]] = {
             **extensions.PUT_TOGETHER,
@@ -92,6 +109,9 @@ class Decoder:
             **{code: _buffer_reader(code) for code in BUFFER_CODES},
             Code.RECORDS: self._records,
             Code.CONTAINER: put_together_container,
+            Code.REGISTERED: put_together_registered,
+            Code.ADAPTED: self._adapted,
+            Code.FIELD: self._field,
             Code.EXCEPTION: self._error,
             Code.APART: self._received_buffer,
             Code.BYTES_APART: self._bytes_apart,
@@ -130,18 +150,40 @@ class Decoder:
         finally:
             self._substitute = None
 
-    def unpack_stored(self, data: bytes, *, for_migration: bool = False) -> Any:
-        """Decode stored state, in which no field may be dropped.
+    def unpack_stored(
+        self, data: bytes, *, for_migration: bool = False, spare: Callable[[Any], object] | None = None
+    ) -> Any:
+        """Decode stored data, in which no field may be dropped or silently become a default.
 
         Args:
             data: The output of `pack`.
             for_migration: Whether records that cannot be rebuilt become plain data; see `outdated`.
+            spare: Returns the part of the decoded value in which an `Undecoded` is no error.
         """
         self._is_stored = True
         try:
-            return self.unpack_leniently(data, outdated) if for_migration else self.unpack(data)
+            if for_migration:
+                return self.unpack_leniently(data, outdated)
+            with contextlib.suppress(CodecError):
+                return self.unpack(data)
+            with self._sparing() as found:
+                value = self.unpack(data)
         finally:
             self._is_stored = False
+        if spare is not None:
+            _spare(spare(value))
+        for one in found:
+            if not one.is_spared:
+                raise CodecError(one.reason)
+        return value
+
+    def unpack_validated(self, data: bytes) -> Any:
+        """Decode a client's values that a member has already built by their constructors, so that none runs twice."""
+        constructs, self._constructs = self._constructs, False
+        try:
+            return self.unpack(data)
+        finally:
+            self._constructs = constructs
 
     def unpack_parts(self, head: bytes | memoryview, buffers: Sequence[Buffer]) -> Any:
         """Decode the output of `pack_parts`, reusing `buffers` without copying.
@@ -152,7 +194,7 @@ class Decoder:
         Raises:
             CodecError: As `unpack` does.
         """
-        self._received = buffers and joined(buffers)
+        self._received = buffers
         try:
             return self.unpack(head)
         finally:
@@ -170,7 +212,7 @@ class Decoder:
         return cast(
             "FrameUnpacker",
             _Unpacker(
-                ext_hook=self._decode,
+                ext_hook=self._hook,
                 strict_map_key=False,
                 use_list=True,
                 max_buffer_size=max_frame_bytes,
@@ -219,10 +261,10 @@ class Decoder:
             self.admit(data)
         if depth < _STACK_LEVELS:
             if self._bounds.hashed is None:
-                return _unpackb(data, ext_hook=self._decode, strict_map_key=False, use_list=True)
+                return _unpackb(data, ext_hook=self._hook, strict_map_key=False, use_list=True)
             return _unpackb(
                 data,
-                ext_hook=self._decode,
+                ext_hook=self._hook,
                 strict_map_key=False,
                 use_list=True,
                 object_pairs_hook=self._dict,
@@ -244,13 +286,13 @@ class Decoder:
         parts: Any = None
         try:
             if size <= self._unchecked_bytes and depth < _STACK_LEVELS:  # fast path: within every limit
-                parts = _unpackb(data, ext_hook=self._decode, strict_map_key=False)
+                parts = _unpackb(data, ext_hook=self._hook, strict_map_key=False)
             elif depth >= min(MAX_DEPTH, self._bounds.levels) or size > allowed:
                 raise CodecError(TOO_DEEP)
             else:
                 parts = self._unpack_at(depth, data)
             if self.failure is not None:
-                return None
+                return None if depth else self._decode_again(code, data)
             if type(parts) not in PARTS[code]:
                 raise CodecError(
                     f"a value of extension {_code_name(code)} has a payload of the wrong type, {type(parts).__name__}"
@@ -260,6 +302,38 @@ class Decoder:
             return self._failed(code, parts, error)
         finally:
             self._decode_depth, self._nested_left = depth, allowed
+
+    def _decode_again(self, code: int, data: bytes) -> object:
+        """Make the sparing pass over an outermost extension of a message, in which something has failed."""
+        if self._is_stored or self._substitute is not None or self._bounds.is_for_own_classes:
+            return None
+        self.failure, self._decode_depth = None, 0
+        with self._sparing():
+            value = self._hook(code, data)
+        if type(value) is not Undecoded:
+            return value
+        self.failure = CodecError(value.reason)
+        return None
+
+    @contextlib.contextmanager
+    def _sparing(self) -> Generator[list[Undecoded]]:
+        found: list[Undecoded] = []
+
+        def decode(code: int, data: bytes) -> object:
+            start = len(found)
+            value = self._decode(code, data)
+            reason = None if self.failure is None else str(self.take_failure())
+            reason = next((inner.reason for inner in found[start:] if not inner.is_spared), reason)
+            del found[start:]
+            if reason is not None:
+                found.append(value := Undecoded(code, data, reason))
+            return value
+
+        self._hook, self._undecoded = decode, found
+        try:
+            yield found
+        finally:
+            self._hook, self._undecoded = self._decode, None
 
     def _failed(self, code: int, parts: Any, error: Exception) -> object:
         """Return a substitute for an extension that cannot be rebuilt, or else record the failure."""
@@ -292,32 +366,59 @@ class Decoder:
 
         def read(parts: list[Any]) -> object:
             build = builders.get(parts[0])
-            if build is not None and len(parts) == 2 and not self._is_stored:
+            if build is not None and len(parts) == 2:
                 return build(parts[1])
             cls = self._class_of(parts)
             record = self._record(code, cls, parts[1], _extras(parts))
             if build is None and not self._bounds.is_for_own_classes and self._classes.is_settled(parts[0]):
-                builders[parts[0]] = record_builder(code, cls)
+                builders[parts[0]] = record_builder(code, cls, partial(self._record, code, cls))
             return record
 
         return read
 
-    def _record(self, code: int, cls: type[Any], content: Any, extras: dict[str, Any]) -> object:
+    def _record(self, code: int, cls: type[Any], content: Any, extras: Mapping[str, Any] = _NO_EXTRAS) -> object:
         if code == Code.ENUM and "value" in extras and isinstance(content, str) and content not in cls.__members__:
             content = [extras["value"]]
-        if self._bounds.is_for_own_classes:
-            return construct_record(code, cls, content)
+        if self._constructs:
+            return construct_record(code, cls, content, extras.get("attributes", {}))
+        if (self._is_stored or self._undecoded) and (unknown := unknown_in(code, cls, content)):
+            self._admit_unknown(code, cls, content, unknown)
         record = put_together_record(code, cls, content)
-        if self._is_stored:
-            check_nothing_dropped(code, cls, content)
         if "attributes" in extras and code in (Code.DATACLASS, Code.STRUCT):
             restore_attributes(record, extras["attributes"])
         return record
 
+    def _admit_unknown(self, code: int, cls: type[Any], content: Any, unknown: dict[Any, Any]) -> None:
+        """Check the fields that a record's class lacks, and spare what cannot be decoded in them."""
+        if self._substitute is outdated:  # `migrate` finds them in the record, or else gets all fields as a dict
+            if not keeps_them_in_dict(cls):
+                raise CodecError(f"{wire_name(cls)} has no field {min(unknown)!r} here")
+        elif self._is_stored:
+            check_not_renamed(wire_name(cls), unknown, missing_in(code, cls, content))
+        for name, value in unknown.items() if self._undecoded else ():
+            if _spare(value) and not self._is_stored:  # it may refer to the frame's buffers, or hold a pickle
+                if code == Code.NAMEDTUPLE:
+                    del content[0][name:]
+                else:
+                    del fields_in(code, content)[name]
+
+    def _adapted(self, parts: list[Any]) -> object:
+        name, plain = parts
+        return put_together_adapted(self._classes.resolve_adapted(name), plain)
+
+    def _field(self, parts: list[Any]) -> object:
+        owner, name, plain = parts
+        if owner is None and self._is_stored:
+            return DumpedField(owner, name, plain)
+        cls = self._classes.resolve(str(owner))
+        if not declares_fields(cls):
+            raise CodecError(f"{cls!r} is not a record of pydantic or msgspec here")
+        return load_field(cls, name, plain)
+
     def _records(self, parts: list[Any]) -> object:
         if self._is_stored or not self._is_for_members:
             raise CodecError("a list of records in one extension is accepted only in the messages of members")
-        return put_together_records(self._class_of(parts), parts[1])
+        return put_together_records(self._class_of(parts), parts[1], self._record)
 
     def _class_of(self, parts: list[Any]) -> type:
         return self._classes.resolve(parts[0], _extras(parts).get("definition"))
@@ -338,6 +439,14 @@ class Decoder:
         if not self._allow_pickle:
             raise CodecError("a pickled value was received, but this node does not allow pickle")
         return pickles.loads(data, self._ref_from_wire)
+
+
+def _spare(value: object) -> bool:
+    """Mark each `Undecoded` in a value as spared; return whether there is any."""
+    found = list(undecoded_in(value))
+    for one in found:
+        one.is_spared = True
+    return bool(found)
 
 
 def _extras(parts: list[Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ nested values keep their types. To support a new type, add a code and entries in
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import decimal
 import enum
@@ -53,6 +54,12 @@ class Code(enum.IntEnum):
     PATH = 17
     CONTAINER = 18
     """A container of `collections`."""
+    REGISTERED = 19
+    """A value of a type that the application has registered."""
+    ADAPTED = 20
+    """A value that is written as plain data by its class's adapter; see `adapters`."""
+    FIELD = 21
+    """A record's field that is written as plain data by pydantic or msgspec; see `adapters`."""
 
     ENUM = 32
     DATACLASS = 33
@@ -150,6 +157,23 @@ def _datetime(parts: list[Any]) -> datetime.datetime:
     return datetime.datetime(year, month, day, hour, minute, second, microsecond, zone, fold=fold)
 
 
+def _standard_zone(value: datetime.datetime | datetime.time) -> datetime.tzinfo | None:
+    """Return a `ZoneInfo` for the zone of any library if it has the same name and offset, and else that offset."""
+    zone = value.tzinfo
+    if zone is None or type(zone) is datetime.timezone or type(zone) is zoneinfo.ZoneInfo:
+        return zone
+    offset = value.utcoffset()
+    if offset is None:
+        return None
+    for attribute in ("key", "zone", "_filename"):  # as in subclasses of ZoneInfo, pytz and dateutil
+        if isinstance(name := getattr(zone, attribute, None), str):
+            with contextlib.suppress(CodecError, ValueError, OSError):
+                named = _zone(name.rpartition("zoneinfo/")[2])
+                if value.replace(tzinfo=named).utcoffset() == offset:
+                    return named
+    return datetime.timezone(offset)
+
+
 def _timezone_parts(zone: datetime.timezone) -> object:
     return list(cast("Any", zone).__getinitargs__())  # the offset, and the name if it was given one
 
@@ -182,6 +206,14 @@ OF_TYPE: MappingProxyType[type, TakeApart] = MappingProxyType(
     }
 )
 """Encoders by exact type. Those for int and str handle only the values that msgpack rejects."""
+
+IN_STANDARD_ZONES: MappingProxyType[type, TakeApart] = MappingProxyType(
+    {
+        datetime.time: (Code.TIME, lambda v: [*_time_parts(v)[:-1], _standard_zone(v)]),
+        datetime.datetime: (Code.DATETIME, lambda v: [*_datetime_parts(v)[:-1], _standard_zone(v)]),
+    }
+)
+"""Encoders for codecs without pickle, which the zones of pydantic, dateutil and pytz would otherwise need."""
 
 PUT_TOGETHER: MappingProxyType[int, Callable[[Any], object]] = MappingProxyType(
     {

@@ -10,6 +10,8 @@ import socket
 import subprocess
 import threading
 import types
+from dataclasses import dataclass
+from typing import Any
 
 _USE_ACTOR = "keep it in one actor, and pass a ref to that"
 
@@ -43,3 +45,18 @@ def local_reason(cls: type) -> str | None:
         return None
     what, advice = next((what, advice) for classes, what, advice in _KINDS if issubclass(cls, classes))
     return f"{what} cannot travel, as it works only where it was created: {advice}"
+
+
+@dataclass(frozen=True, slots=True)
+class WithOwnLocks:
+    """Stands for an argument of `props` whose unused locks are copied with it. It arrives as `value`."""
+
+    value: object
+
+
+def is_unused_lock(value: Any) -> bool:
+    """Return whether `value` is one of asyncio's locks or queues that nobody holds, and nobody has ever waited for."""
+    if not isinstance(value, _ASYNCIO):
+        return False
+    attributes = vars(value)
+    return not any(attributes.get(name) for name in ("_loop", "_locked", "_waiters", "_unfinished_tasks"))

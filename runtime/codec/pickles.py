@@ -31,9 +31,8 @@ from ...actors.naming import (
 )
 from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
-from .local_objects import local_reason
+from .local_objects import WithOwnLocks, is_unused_lock, local_reason
 from .scripts import Selection, adopted, definition_of, script_class, script_name
-from .tables import reduce_frame
 
 _BUILT_WITH_ARGUMENTS = (str, bytes, int, float, tuple, frozenset)
 """Types whose subclasses often have a constructor that does not accept what pickle passes to it."""
@@ -46,21 +45,24 @@ class _Segments(list[bytes | memoryview]):
         self.append(data.raw() if isinstance(data, pickle.PickleBuffer) else bytes(data))
 
 
-def dump_segments(
+def dumps(
     value: object,
     ref_type: type,
     ref_to_wire: Callable[[Any], list[Any]],
     actor_type: type | None,
     defines: Selection | None = None,
-) -> list[bytes | memoryview]:
-    """Pickle `value`, and return the pickle in consecutive segments; see `segments`.
+) -> bytes:
+    """Pickle `value`. A large buffer in it is copied once.
 
     Raises:
         CodecError: If it contains an unpicklable or rejected object, such as an actor or an open file.
     """
     segments = _Segments()
+    pickler = _pickler_class()(segments, ref_type, ref_to_wire, actor_type, defines)
+    if isinstance(value, WithOwnLocks):
+        value, pickler.copies_locks = value.value, True
     try:
-        _pickler_class()(segments, ref_type, ref_to_wire, actor_type, defines).dump(value)
+        pickler.dump(value)
     except CodecError:
         raise
     except Exception as error:
@@ -68,13 +70,8 @@ def dump_segments(
         raise CodecError(f"a {kind.__module__}.{kind.__qualname__} cannot be pickled: {error}") from error
     for segment in segments:
         if isinstance(segment, bytes) and (with_stamp := stamped(segment)) is not segment:
-            return [with_stamp[: -len(segment)], *segments]
-    return segments
-
-
-def dumps(value: object, ref_type: type, ref_to_wire: Callable[[Any], list[Any]], actor_type: type | None) -> bytes:
-    """Return the pickle of `value` in one piece, as `loads` takes it; see `dump_segments`."""
-    return b"".join(dump_segments(value, ref_type, ref_to_wire, actor_type))
+            return b"".join([with_stamp[: -len(segment)], *segments])
+    return b"".join(segments)
 
 
 def _check_constructor(value: object) -> None:
@@ -123,10 +120,12 @@ def _unstamped(data: bytes) -> bytes:
 
 
 @functools.cache
-def _pickler_class() -> Callable[..., pickle.Pickler]:
+def _pickler_class() -> Callable[..., Any]:
     from ...actors.pickler import ByValuePickler  # late: cloudpickle is slow to import
 
     class Pickler(ByValuePickler):
+        copies_locks = False
+
         def __init__(
             self,
             target: _Segments,
@@ -153,15 +152,15 @@ def _pickler_class() -> Callable[..., pickle.Pickler]:
             return None
 
         def reducer_override(self, obj: object) -> Any:
-            if type(obj) not in self._checked:
+            if type(obj) not in self._checked and not (self.copies_locks and is_unused_lock(obj)):
                 self._checked.add(type(obj))
                 refuse_detached(obj, self._refused)
                 _check_constructor(obj)
             if isinstance(obj, BaseException):
                 return reduce_error(obj)
-            return reduce_frame(obj) or super().reducer_override(obj)
+            return super().reducer_override(obj)
 
-    return cast("Callable[..., pickle.Pickler]", Pickler)
+    return Pickler
 
 
 class _Unpickler(RenamingUnpickler):

@@ -22,7 +22,8 @@ import msgpack
 from ringcast.errors import CodecError
 
 from .extensions import Code
-from .records import content_of, fields_of, layout_of, put_together_record, slot_names
+from .records import content_of, fields_of, layout_of, slot_names
+from .unknown_fields import carried, unknown_fields
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -94,6 +95,8 @@ def flattener(cls: type[Any]) -> Flatten | None:
         fields = operator.itemgetter(*range(len(names)))
 
     def flatten(records: list[Any]) -> list[object] | None:
+        if carried and any(map(unknown_fields, records)):
+            return None
         if has_dict:
             records = list(map(vars, records))
             if sum(map(len, records)) != len(records) * len(names):
@@ -108,8 +111,8 @@ def flattener(cls: type[Any]) -> Flatten | None:
     return flatten
 
 
-def put_together_records(cls: type[Any], content: Any) -> list[object]:
-    """Rebuild a list of records, each as `put_together_record` would."""
+def put_together_records(cls: type[Any], content: Any, build: Callable[[int, type, Any], object]) -> list[object]:
+    """Rebuild a list of records. `build` rebuilds the first, and any whose fields are not those of `cls`."""
     code, names, values, padding = content
     if code not in _CODES or list(map(type, content)) != [int, list, list, str] or not names:
         raise CodecError("a received list of records is malformed")
@@ -117,12 +120,12 @@ def put_together_records(cls: type[Any], content: Any) -> list[object]:
     if rest or not count or len(padding) < count * _RECORD_PADDING + len(values):
         raise CodecError("a received list of records is malformed: its lengths do not match")
     contents = _contents(code, names, values)
-    records = [put_together_record(code, cls, next(contents))]  # also checks the class and the names
+    records = [build(code, cls, next(contents))]  # also checks the class and the names
     if code == Code.NAMEDTUPLE and len(names) == len(cls._fields):
         return list(map(cast("Any", tuple).__new__, repeat(cls), _rows(values, len(names))))
     if code == Code.DATACLASS and names == list(fields_of(cls)):
         return records + _dataclasses(cls, count - 1, values[len(names) :])
-    return records + [put_together_record(code, cls, fields) for fields in contents]
+    return records + [build(code, cls, fields) for fields in contents]
 
 
 def _dataclasses(cls: type[Any], count: int, values: list[object]) -> list[object]:

@@ -2,7 +2,7 @@
 
 A record is sent as its class's wire name and its fields. Dataclasses, named tuples and models are restored without
 running the constructor, which already ran at the sender. A class may gain a field with a default while other nodes run
-the older version. The receiver drops a field that it cannot store. Clients' records are built by `constructors`.
+the older version. These carry it along; see `unknown_fields`. Clients' records are built by `constructors`.
 
 An optional third part, which release 0.1.0 ignores, is a dict of *extras*: ``attributes`` that are neither fields nor
 in a dataclass's ``__dict__``, the ``value`` of an open enum's member, and the ``definition`` of a script's class.
@@ -14,6 +14,7 @@ them.
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import enum
 import functools
@@ -21,15 +22,16 @@ import inspect
 import operator
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from types import MappingProxyType, MemberDescriptorType
 from typing import Any, cast
 
 from ringcast.errors import CodecError
-from ringcast.values import dataclass, state
 
 from ...actors.naming import fallback_name, importable_name, wire_name
 from .extensions import Code, TakeApart
+from .unknown_fields import Fields, carried, carry, is_attribute, keeps_them_in_dict, unknown_fields
 
 COMBINATIONS_MAX = 10_000
 """Maximum combinations of one `enum.Flag` that peers may make this process cache."""
@@ -39,7 +41,7 @@ _TYPE_ARGUMENTS = "__orig_class__"
 """The attribute that `typing` sets on an instance created as ``Page[int](…)``. It is not sent."""
 
 _NAMES = frozenset({str})
-_PLAIN_STATES = (object.__getstate__, getattr(dataclasses, "_dataclass_getstate", None), state)
+_PLAIN_STATES = (object.__getstate__, getattr(dataclasses, "_dataclass_getstate", None))
 
 
 def name_in_messages(cls: type[Any], *, has_pickle: bool) -> str | None:
@@ -58,12 +60,12 @@ def take_apart_record(cls: type[Any], name: str) -> TakeApart | None:
     if parts is None:
         return None
     code, content = parts
-    if extras := _extras_of(code, cls):
+    if extras := extras_of(code, cls):
         return code, lambda value: [name, content(value), more] if (more := extras(value)) else [name, content(value)]
     return code, lambda value: [name, content(value)]
 
 
-def _extras_of(code: int, cls: type[Any]) -> Callable[[Any], dict[str, object]] | None:
+def extras_of(code: int, cls: type[Any]) -> Callable[[Any], dict[str, object]] | None:
     """Return a function that gives a record's extras, or None if instances of `cls` have none."""
 
     def attributes(found: dict[str, object]) -> dict[str, object]:
@@ -79,9 +81,12 @@ def _extras_of(code: int, cls: type[Any]) -> Callable[[Any], dict[str, object]] 
     return None
 
 
-def record_builder(code: int, cls: type[Any]) -> Callable[[Any], object]:
-    """Return `put_together_record` for one class, with a shortcut for dataclasses that have the expected fields."""
-    general = functools.partial(_PUT_TOGETHER[code], cls)
+def record_builder(code: int, cls: type[Any], general: Callable[[Any], object]) -> Callable[[Any], object]:
+    """Return a function that rebuilds records of one class. It calls `general` unless they have exactly its fields."""
+    if code == Code.ENUM:
+        return functools.partial(_enum, cls)
+    if code == Code.MODEL and is_plain_model(cls):
+        return _model_builder(cls, general)
     if code != Code.DATACLASS:
         return general
     layout = layout_of(cls)
@@ -106,6 +111,47 @@ def record_builder(code: int, cls: type[Any]) -> Callable[[Any], object]:
     return into_slots if layout.slots == names else into_dict if keeps_all_in_dict(cls) else general
 
 
+def is_plain_model(cls: type[Any]) -> bool:
+    """Return whether `cls` is a pydantic model that is fully described by the four slots of ``BaseModel``."""
+    base = getattr(sys.modules.get("pydantic"), "BaseModel", None)
+    methods = ("__new__", "__getstate__", "__setstate__")
+    return derives(cls, "pydantic", "BaseModel") and all(getattr(cls, name) is getattr(base, name) for name in methods)
+
+
+def model_maker(cls: type[Any]) -> Callable[[Any, Any, Any, Any], object]:
+    """Return a function that makes a plain model from its fields, their set names, extra fields and private ones."""
+    new = object.__new__
+    slots: dict[str, Any] = sys.modules["pydantic"].BaseModel.__dict__
+    set_fields, set_names, set_extra, set_private = (
+        slots[name].__set__
+        for name in ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+    )
+
+    def make(fields: Any, names: Any, extra: Any, private: Any) -> object:
+        model = new(cls)
+        set_fields(model, fields)
+        set_names(model, names)
+        set_extra(model, extra)
+        set_private(model, private)
+        return model
+
+    return make
+
+
+def _model_builder(cls: type[Any], general: Callable[[Any], object]) -> Callable[[Any], object]:
+    if cls.__private_attributes__:
+        return general
+    names, make = frozenset(cls.model_fields), model_maker(cls)
+
+    def build(content: Any) -> object:
+        fields = content["__dict__"]
+        if fields.__class__ is not dict or fields.keys() != names or len(content) != 4:
+            return general(content)
+        return make(fields, content["__pydantic_fields_set__"], content["__pydantic_extra__"], None)
+
+    return build
+
+
 def restore_attributes(record: object, attributes: dict[str, object]) -> None:
     """Set the ``attributes`` of a record's extras, except those for which its class has no room."""
     check_names(attributes)
@@ -117,20 +163,44 @@ def restore_attributes(record: object, attributes: dict[str, object]) -> None:
             vars(record)[name] = value
 
 
-def check_nothing_dropped(code: int, cls: type[Any], content: Any) -> None:
-    """Raise `CodecError` if `cls` has no room for a field of a stored record, which the next save would lose."""
-    dropped: Any = ()
-    if code == Code.DATACLASS and cls.__dictoffset__ == 0:
-        dropped = content.keys() - fields_of(cls).keys()
-    elif code == Code.STRUCT:
-        dropped = content.keys() - set(cls.__struct_fields__)
-    elif code == Code.NAMEDTUPLE:
-        dropped = range(len(cls._fields), len(content[0]))
-    if dropped:
-        raise CodecError(
-            f"{wire_name(cls)} has no field {min(dropped)!r} here: run the newer code on this node too, or raise "
-            "`schema` and convert the record in `migrate`"
-        )
+def fields_in(code: int, content: Any) -> Fields:
+    """Return the part of a dataclass's, model's or Struct's content that holds its fields by name."""
+    fields: Fields = content["__dict__"] if code == Code.MODEL else content
+    return fields
+
+
+def declared_names(code: int, cls: type[Any]) -> Collection[str]:
+    """Return the names of the fields of a dataclass, model or Struct."""
+    if code == Code.DATACLASS:
+        return fields_of(cls)
+    names: Collection[str] = cls.model_fields if code == Code.MODEL else cls.__struct_fields__
+    return names
+
+
+def unknown_in(code: int, cls: type[Any], content: Any) -> Fields:
+    """Return the fields in a record's content that `cls` does not have."""
+    if code == Code.ENUM:
+        return {}
+    if code == Code.NAMEDTUPLE:
+        items: list[object] = content[0]
+        return {index: items[index] for index in range(len(cls._fields), len(items))}
+    fields, names = fields_in(code, content), declared_names(code, cls)
+    unknown = {name: value for name, value in fields.items() if name not in names}
+    if unknown and keeps_them_in_dict(cls):
+        return {name: value for name, value in unknown.items() if not is_attribute(cls, name)}
+    return unknown
+
+
+def missing_in(code: int, cls: type[Any], content: Any) -> list[str]:
+    """Return the fields of `cls` that a record's content lacks. A named tuple's content has no names to compare."""
+    if code in (Code.ENUM, Code.NAMEDTUPLE):
+        return []
+    missing = [name for name in declared_names(code, cls) if name not in fields_in(code, content)]
+    return [name for name in missing if code != Code.DATACLASS or not _may_be_unset(fields_of(cls)[name])]
+
+
+def _may_be_unset(field: dataclasses.Field[Any]) -> bool:
+    return not field.init and field.default is field.default_factory is dataclasses.MISSING
 
 
 def put_together_record(code: int, cls: type[Any], content: Any) -> object:
@@ -146,12 +216,21 @@ def content_of(cls: type[Any]) -> TakeApart | None:
     if derives(cls, "pydantic", "BaseModel"):
         return Code.MODEL, lambda value: value.__getstate__()
     if derives(cls, "msgspec", "Struct"):
-        return Code.STRUCT, lambda value: {name: getattr(value, name) for name in value.__struct_fields__}
+        return Code.STRUCT, _struct_content
     if is_namedtuple(cls):
-        return Code.NAMEDTUPLE, lambda value: [list(value), getattr(value, "__dict__", None)]
+        return Code.NAMEDTUPLE, _namedtuple_content
     if dataclasses.is_dataclass(cls) and _has_only_fields(cls):
         return Code.DATACLASS, _dataclass_content(cls)
     return None
+
+
+def _struct_content(value: Any) -> Fields:
+    fields = {name: getattr(value, name) for name in value.__struct_fields__}
+    return fields | unknown_fields(value) if carried else fields
+
+
+def _namedtuple_content(value: Any) -> list[object]:
+    return [[*value, *unknown_fields(value).values()] if carried else list(value), getattr(value, "__dict__", None)]
 
 
 def _member_content(member: enum.Enum) -> object:
@@ -228,7 +307,7 @@ def is_frozen_record(cls: type[Any]) -> bool:
 def _dataclass_content(cls: type[Any]) -> Callable[[Any], object]:
     slots = _slots(cls)
     if cls.__dictoffset__ == 0:
-        return lambda value: slot_values(value, slots)
+        return lambda value: slot_values(value, slots) | unknown_fields(value) if carried else slot_values(value, slots)
     if not slots and not hasattr(cls, "__class_getitem__"):
         return vars
 
@@ -306,6 +385,12 @@ def _dataclass(cls: type[Any], content: dict[str, object]) -> object:
         for name, field in layout.fields.items():
             if name not in content:
                 _set_default(record, field)
+    return _with_unknown(record, Code.DATACLASS, content)
+
+
+def _with_unknown(record: object, code: int, content: Any) -> object:
+    if unknown := unknown_in(code, type(record), content):
+        carry(record, unknown)
     return record
 
 
@@ -345,7 +430,7 @@ def _namedtuple(cls: type[Any], content: Any) -> object:
     record = cast("object", cast("Any", tuple).__new__(cls, namedtuple_items(cls, items)))
     if attributes:
         vars(record).update(attributes)
-    return record
+    return _with_unknown(record, Code.NAMEDTUPLE, content)
 
 
 def _model(cls: type[Any], content: dict[str, Any]) -> object:
@@ -361,7 +446,18 @@ def _model(cls: type[Any], content: dict[str, Any]) -> object:
             fields[name] = field.get_default(call_default_factory=True)
     model: Any = cast("Any", cls).__new__(cls)
     model.__setstate__(content)
-    return cast("object", model)
+    _set_private_defaults(model)
+    return _with_unknown(model, Code.MODEL, content)
+
+
+def _set_private_defaults(model: Any) -> None:
+    """Give a model the private attributes that its class has gained since it was packed."""
+    private: dict[str, object] = getattr(model, "__pydantic_private__", None) or {}
+    for name, declared in model.__private_attributes__.items():
+        if name not in private:
+            default = declared.default_factory() if declared.default_factory else copy.deepcopy(declared.default)
+            if default is not sys.modules["pydantic_core"].PydanticUndefined:
+                object.__setattr__(model, "__pydantic_private__", private := private | {name: default})
 
 
 def _struct(cls: type[Any], content: dict[str, Any]) -> object:
@@ -373,7 +469,7 @@ def _struct(cls: type[Any], content: dict[str, Any]) -> object:
     if hasattr(cls, "__post_init__"):  # it has run at the sender too, and must not convert a field twice
         for name, value in known.items():
             sys.modules["msgspec"].structs.force_setattr(struct, name, value)
-    return struct
+    return struct if len(known) == len(content) else _with_unknown(struct, Code.STRUCT, content)
 
 
 _PUT_TOGETHER: MappingProxyType[int, Callable[[type, Any], object]] = MappingProxyType(

@@ -1,4 +1,4 @@
-"""Pickle reductions for the tables whose own pickles copy too much. No library is imported unless it is in use."""
+"""Pickle reductions for tasks' tables, whose own pickles copy too much. A library is imported only if it is in use."""
 
 from __future__ import annotations
 
@@ -22,14 +22,11 @@ def reduce_table(table: Any) -> tuple[Any, ...] | None:
                 writer.write(table)
             return _read_stream, (sink.getvalue(), kind)
         case _:
-            return reduce_frame(table)
+            return _reduce_frame(table)
 
 
-def reduce_frame(frame: Any) -> tuple[Any, ...] | None:
-    """Return the reduction of a large Polars frame to Arrow, whose buffers need no copy, and otherwise None.
-
-    It names nothing of ringcast, so nodes of every release load it.
-    """
+def _reduce_frame(frame: Any) -> tuple[Any, ...] | None:
+    """Return the reduction of a large Polars frame to Arrow, whose buffers need no copy, and otherwise None."""
     if (frame.__class__.__name__, frame.__class__.__module__) != ("DataFrame", "polars.dataframe.frame"):
         return None
     polars, size = importlib.import_module("polars"), frame.estimated_size()

@@ -3,24 +3,39 @@
 A record (dataclass, pydantic model, msgspec Struct) is stored as its fields by name. The actor declares the class, so
 its name is not stored and it may be renamed or moved. Any other state is stored as a value.
 
-On loading, missing fields get their defaults. An unknown field is an error rather than being dropped: the actor must
-handle it with `schema` and `migrate`.
+On loading, missing fields get their defaults, and unknown fields are carried along; see `unknown_fields`. Both at once
+are an error, because a field may have been renamed: the actor must handle that with `schema` and `migrate`.
 """
 
 from __future__ import annotations
 
-from typing import Any, Protocol, cast
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
 
+from ..codec.adapters import DumpedField, load_field
 from ..codec.extensions import Code
-from ..codec.records import content_of, keeps_all_in_dict, put_together_record
+from ..codec.records import (
+    content_of,
+    declared_names,
+    extras_of,
+    fields_in,
+    keeps_all_in_dict,
+    missing_in,
+    put_together_record,
+    restore_attributes,
+)
+from ..codec.unknown_fields import carry, check_not_renamed, unknown_fields
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
 
 __all__ = ["StateForm"]
 
 _RECORDS = frozenset({Code.DATACLASS, Code.MODEL, Code.STRUCT})
-_FIELDS = "__dict__"
-"""The key that holds the fields in a pydantic model's content."""
+_ATTRIBUTES = "__attributes__"
+"""The key for what a record holds outside its fields and its ``__dict__``, such as the slots of a base class."""
 
 
 class Migrates(Protocol):
@@ -47,7 +62,8 @@ class StateForm:
         self._kind = kind
         self._name = getattr(kind, "__qualname__", str(kind))
         self._fields = self._known_fields()
-        self._is_dict = self._code is Code.DATACLASS and keeps_all_in_dict(kind)
+        self._extras = None if self._code is None else extras_of(self._code, kind)
+        self._is_dict = self._code is Code.DATACLASS and keeps_all_in_dict(kind) and self._extras is None
 
     def _known_fields(self) -> frozenset[str] | None:
         """Return the names that a stored record may have; None for any."""
@@ -76,10 +92,61 @@ class StateForm:
             return found  # not copied: it is encoded immediately, and a copy would double the cost
         assert self._take_apart is not None
         content: dict[str, Any] = cast("Any", self._take_apart)(state)
-        if self._fields is not None and not self._fields.issuperset(self._by_name(content)):
-            unknown = self._by_name(content).keys() - self._fields
-            raise TypeError(f"{self._name} has no field {min(unknown)!r}, and only fields are stored: declare it")
+        others = None if self._fields is None else self._by_name(content).keys() - self._fields
+        if others and (others := others - unknown_fields(state).keys()):
+            raise TypeError(f"{self._name} has no field {min(others)!r}, and only fields are stored: declare it")
+        if self._extras is not None and (attributes := self._attributes(self._extras(state))):
+            return content | {_ATTRIBUTES: attributes}
         return content
+
+    def _attributes(self, extras: dict[str, Any]) -> dict[str, Any]:
+        found: dict[str, Any] = extras.get("attributes", {})
+        return {name: it for name, it in found.items() if not self._is_cached(name)}
+
+    def unknown_fields(self, state: object) -> dict[str, Any]:
+        """Return the fields that a loaded state carries for newer code. One that replaces it is to carry them too."""
+        return {} if self._code is None else unknown_fields(state)
+
+    def pack(self, codec: Codec, first: object, state: Any, last: object) -> bytes:
+        """Encode ``[first, stored form of the state, last]``. Raise as `content` and `Codec.pack` do."""
+        content = self.content(state)
+        try:
+            return codec.pack([first, content, last])
+        except CodecError:
+            if self._code is None:
+                raise
+            return codec.pack([first, codec.with_dumped_fields(state, content), last])
+
+    def unpack(self, codec: Codec, packed: bytes, *, for_migration: bool = False, spares_last: bool = False) -> Any:
+        """Decode the three parts that `pack` has encoded; the second is for `state`.
+
+        Args:
+            codec: The store's codec.
+            packed: The result of `pack`.
+            for_migration: Whether records that cannot be rebuilt become plain data, for `migrate`.
+            spares_last: Whether a value in the last part that cannot be decoded becomes an `Undecoded`.
+
+        Raises:
+            CodecError: If a value that this code needs cannot be decoded.
+        """
+
+        def spare(parts: list[Any]) -> object:
+            _, content, last = parts
+            return [self._unknown_in(content), spares_last and last]
+
+        return codec.unpack_stored(packed, for_migration=for_migration, spare=spare)
+
+    def _unknown_in(self, content: Any) -> dict[str, Any]:
+        """Return the stored fields that the class lacks. Unlike a nested record, a state has no other attributes."""
+        is_record = self._code is not None and content.__class__ is dict
+        if not is_record or (self._code is Code.MODEL and "__dict__" not in content):
+            return {}
+        names = declared_names(cast("Code", self._code), self._kind) if self._fields is None else self._fields
+        fields = self._by_name(content)
+        return {name: it for name, it in fields.items() if name not in names and not self._is_cached(name)}
+
+    def _is_cached(self, name: str) -> bool:
+        return type(getattr(self._kind, name, None)) is cached_property
 
     def state(self, content: Any, schema: int, actor: Migrates) -> Any:
         """Rebuild a state from its stored form.
@@ -97,7 +164,7 @@ class StateForm:
             raise StoreError(f"{where}: it was written by newer code; run that here too", certainty=NOT_SENT)
         try:
             if schema < self.schema:
-                old = content if self._code is None else self._by_name(content)
+                old = content if self._code is None else self._read(self._by_name(content), is_outdated=True)
                 return self._migrated(self._changed(actor, old, schema))
             return self._loaded(content)
         except _MigrateRaised as error:
@@ -107,8 +174,9 @@ class StateForm:
             ) from cause
         except Exception as error:  # whatever a constructor or `migrate` raises
             why = str(error) if isinstance(error, CodecError) else f"{type(error).__name__}: {error}"
-            advice = "give the field a default, or raise `schema` and write `migrate`"
-            raise StoreError(f"{where}: {why}; {advice}", certainty=NOT_SENT) from error
+            if "`migrate`" not in why:
+                why += "; give the field a default, or raise `schema` and write `migrate`"
+            raise StoreError(f"{where}: {why}", certainty=NOT_SENT) from error
 
     def _changed(self, actor: Migrates, old: Any, schema: int) -> Any:
         try:
@@ -122,23 +190,41 @@ class StateForm:
         if not isinstance(new, dict):
             raise TypeError(f"migrate returned {new!r:.100}, but must return a {self._name} or its fields")
         fields = cast("dict[str, Any]", new)
-        if self._code is not Code.DATACLASS:
-            self._refuse_unknown(fields)
-            return self._kind(**fields)
-        return self._loaded(fields)
+        if self._fields is not None and (unknown := fields.keys() - self._fields - {_ATTRIBUTES}):
+            raise CodecError(f"it has a field {min(unknown)!r}, which {self._name} has not: remove it in `migrate`")
+        if self._code is Code.DATACLASS:
+            return self._loaded(fields)
+        attributes = fields.pop(_ATTRIBUTES, {})
+        restore_attributes(state := self._kind(**fields), attributes)
+        return state
 
     def _loaded(self, content: Any) -> Any:
         if self._code is None:
             return content
         if not isinstance(content, dict):
             raise CodecError("the stored state is not a record")
-        self._refuse_unknown(self._by_name(content))
-        return put_together_record(self._code, self._kind, content)
+        fields = self._read(self._by_name(content))
+        attributes = None if self._extras is None else fields.pop(_ATTRIBUTES, None)
+        if unknown := self._unknown_in(content):
+            check_not_renamed(self._name, unknown, missing_in(self._code, self._kind, content))
+        state = put_together_record(self._code, self._kind, content)
+        if unknown:
+            carry(state, unknown)
+        if attributes:
+            restore_attributes(state, attributes)
+        return state
 
-    def _refuse_unknown(self, fields: dict[str, Any]) -> None:
-        if self._fields is not None and (unknown := fields.keys() - self._fields):
-            raise CodecError(f"it has a field {min(unknown)!r}, which {self._name} has not")
+    def _read(self, fields: dict[str, Any], *, is_outdated: bool = False) -> dict[str, Any]:
+        """Rebuild, in place, the fields that pydantic or msgspec has written. `migrate` may get them as plain data."""
+        for name, value in fields.items():
+            if type(value) is DumpedField and (is_outdated or self._fields is None or name in self._fields):
+                try:
+                    fields[name] = load_field(self._kind, name, value.plain)
+                except Exception:
+                    if not is_outdated:
+                        raise
+                    fields[name] = value.plain
+        return fields
 
     def _by_name(self, content: Any) -> dict[str, Any]:
-        fields: dict[str, Any] = content[_FIELDS] if self._code is Code.MODEL else content
-        return fields
+        return fields_in(cast("Code", self._code), content)

@@ -48,9 +48,7 @@ def test_a_record_moves_and_gains_a_field_node_by_node(deploy: Deploy, head: str
     from_new = make_codec().pack([new.Article(a=2, b=3)] * 2)
     old = deploy("old_shop", f"{head} a: int")
     assert [(item.__class__, item.a) for item in make_codec().unpack(from_new)] == [(old.Item, 2)] * 2
-    if head in CLOSED:
-        with pytest.raises(CodecError, match="has no field"):
-            make_codec().unpack_stored(from_new)
+    assert make_codec().unpack(make_codec().pack(make_codec().unpack_stored(from_new))) == make_codec().unpack(from_new)
 
 
 @pytest.mark.parametrize(

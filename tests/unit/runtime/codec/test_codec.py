@@ -457,7 +457,7 @@ def test_frozen_records_of_what_cannot_change_are_not_copied(codec: Codec) -> No
         codec.copy(dataclasses.make_dataclass("Unknown", ["x"], frozen=True)(1))
 
 
-def test_large_buffers_travel_apart_without_a_copy(codec: Codec) -> None:
+def test_large_buffers_travel_apart_and_are_copied_only_if_they_can_change(codec: Codec) -> None:
     data, array, raw = b"b" * OUT_OF_BAND, np.arange(OUT_OF_BAND, dtype=np.int64), bytearray(OUT_OF_BAND)
     view = memoryview(array.view(np.uint8).data)
     frame = [1, data, {"k": [data]}, (array, raw), Holder(view), b"small"]
@@ -465,7 +465,10 @@ def test_large_buffers_travel_apart_without_a_copy(codec: Codec) -> None:
     assert len(head) < 1000
     assert [part.obj for part in apart[:2]] == [data, data]
     # By address, because a view's owner is not always the object that it was made of.
-    assert [address(part) for part in apart[2:]] == [address(raw), address(array), address(view)]
+    assert {address(part) for part in apart[2:]}.isdisjoint({address(raw), address(array)})
+    fixed = np.zeros(OUT_OF_BAND)
+    fixed.flags.writeable = False
+    assert {address(part) for part in codec.pack_parts([fixed, memoryview(data)])[1]} == {address(fixed), address(data)}
     received: list[Any] = [data, data, bytearray(apart[2]), bytearray(apart[3]), bytes(apart[4])]
     back = codec.unpack_parts(head, received)
     assert back[1] is data
@@ -662,7 +665,7 @@ REFUSED: list[tuple[Any, str, str]] = [
     ([np.array([object()])], "args[0]", "Python objects"),
     ([noted_point()], "args[0].note", "lock"),
     ([Item("x", counts={"a": threading.Lock()})], "args[0].counts['a']", "lock"),
-    ([datetime.datetime(2024, 1, 1, tzinfo=Solar())], "args[0]", "Solar"),
+    ([Solar()], "args[0]", "Solar"),
     ([int], "args[0]", "type"),
     ([Slotted], "args[0]", "type"),
 ]

@@ -313,14 +313,14 @@ async def test_constructor_validation_applies_at_any_depth(remote: bool, tmp_pat
 
 
 async def test_a_client_cannot_set_derived_fields(hall: Hall) -> None:
-    booking = changed(Booking(2, "by the door"), is_paid=True, note=" at the bar ")
+    booking = changed(Booking(2, "by the door"), note=" at the bar ")
     vars(booking)["price"] = 0
     assert await hall.fields(booking) == {"is_paid": False, "price": 20, "note": "at the bar"}
-    seat = Seat(row=1)
-    assert (await hall.fields(seat))["id"] != seat.id
     person = Person(years=3)
     person._is_admin = True
-    assert await hall.fields(person) == {"is_admin": False}
+    for record, name in ((changed(booking, is_paid=True), "is_paid"), (Seat(row=1), "id"), (person, "_is_admin")):
+        with pytest.raises(CodecError, match=rf"something else of the {name} .*trust_clients\('{name}'\)"):
+            await hall.fields(record)
 
 
 async def test_a_constructor_that_would_change_a_record_again_refuses_it(hall: Hall) -> None:
@@ -360,7 +360,8 @@ async def test_records_from_members_skip_the_constructor(out: Outside) -> None:
 
 async def test_a_retry_is_matched_by_its_arguments_before_construction(hall: Hall) -> None:
     seat = Seat(row=1)
+    object.__delattr__(seat, "id")  # so each construction draws another
     first, again = [(await using(hall, idempotency_key="k").fields(seat))["id"] for _ in range(2)]
-    assert first == again != seat.id
+    assert first == again
     with pytest.raises(CallError, match="other arguments"):
-        await using(hall, idempotency_key="k").fields(Seat(row=2))
+        await using(hall, idempotency_key="k").fields(changed(seat, row=2))

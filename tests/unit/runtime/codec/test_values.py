@@ -17,7 +17,7 @@ import pytest
 
 from ringcast import CodecError
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.codec.segments import joined, lengths_of
+from ringcast.runtime.codec.segments import lengths_of
 from tests.unit.runtime.codec.test_codec import ROOT, extension, make_codec
 
 T = TypeVar("T")
@@ -202,21 +202,19 @@ def test_the_deepest_value_that_packs_also_unpacks(core: Any, wrap: Any, first: 
     assert codec.pack(codec.unpack(packed[-1])) == packed[-1]
 
 
-def test_arrays_inside_pickles_are_not_copied_by_the_sender() -> None:
+def test_a_packed_message_does_not_change_with_its_values() -> None:
     codec, table = make_codec(True), SimpleNamespace(a=np.ones(500_000), b=np.ones((500, 500), order="F"))
+    raw, view = bytearray(100_000), table.a.view()
+    view.flags.writeable = False
     codec.pack(SimpleNamespace())  # imports cloudpickle
     tracemalloc.start()
     try:
-        head, parts = codec.pack_parts([Item(table), table.a])
+        head, parts = codec.pack_parts([Item(table), table.a, view, raw, memoryview(raw).toreadonly()])
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert peak < table.b.nbytes / 4
-    received = joined(parts)
-    assert lengths_of(parts) == [len(received[0]), table.a.nbytes]
-    for buffers in (received, parts):
-        item, array = codec.unpack_parts(head, buffers)
-        assert np.array_equal(item.price.b, table.b)
-        assert np.array_equal(array, table.a)
-        item.price.a[0] = 2
-        assert table.a[0] == 1
+    assert peak < 1.1 * sum(lengths_of(parts)), "each buffer is copied once"
+    table.a[:] = table.b[:] = raw[0] = 2
+    item, *arrays, raw_back, view_back = codec.unpack_parts(head, parts)
+    assert all((array == 1).all() for array in (item.price.a, item.price.b, *arrays))
+    assert raw_back == view_back == bytes(100_000)

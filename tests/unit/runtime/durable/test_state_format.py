@@ -76,13 +76,20 @@ def test_a_field_that_was_added_has_its_default(one: Any, two: Any) -> None:
 
 
 @pytest.mark.parametrize(("one", "two"), PAIRS)
-def test_a_field_that_is_gone_is_named(one: Any, two: Any) -> None:
+def test_an_unknown_field_is_carried_along(one: Any, two: Any) -> None:
+    state = StateForm(one, 1).state(StateForm(two, 1).content(two(total=5, names=["a"])), 1, Actor())
+    state.total += 1
+    assert StateForm(two, 1).state(StateForm(one, 1).content(state), 1, Actor()) == two(total=6, names=["a"])
+
+
+@pytest.mark.parametrize(("one", "two"), PAIRS)
+def test_a_field_that_may_be_renamed_is_named(one: Any, two: Any) -> None:
     content = StateForm(two, 1).content(two(total=5))
-    with pytest.raises(
-        StoreError, match=f"does not load as {one.__name__} of schema 1: it has a field 'names'"
-    ) as caught:
+    del content.get("__dict__", content)["total"]
+    with pytest.raises(StoreError, match=f"does not load as {one.__name__} .* a field 'names' .* 'total'") as caught:
         StateForm(one, 1).state(content, 1, Actor())
     assert caught.value.certainty is NOT_SENT
+    assert "default" not in str(caught.value)
 
 
 @pytest.mark.parametrize(("one", "two"), PAIRS)
