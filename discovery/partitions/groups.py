@@ -9,6 +9,8 @@ matches its labels. Classes sent by value appear in no record. Each belongs to a
 ``@gpu=1``: the members that accept classes by value and have the required labels. All classes of a group use one
 `Share`.
 
+While the hosts of a class run different code for it, only some of them own its partitions; see `versions`.
+
 Ringcast's own classes appear in no record either. They form two groups, of the members with the feature `SHARED`.
 
 With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
@@ -26,6 +28,7 @@ from functools import lru_cache
 from ..member import Member, View
 from .ring import SCHEME, VNODES, Ring
 from .table import PARTITIONS
+from .versions import Versions
 
 BY_VALUE = "@"
 """The name of the by-value group that requires no labels, and the prefix of all other by-value groups."""
@@ -111,7 +114,8 @@ class Groups:
 
     def shares_of(self, view: View, node_id: str) -> dict[str, int]:
         """Return a bitmask of the node's partitions for each class and group in which it owns any."""
-        shares = {name: share_of(ids, node_id) for name, ids in self.hosts(view).items() if node_id in ids}
+        fittest, hosts = Versions(view).fittest, self.hosts(view)
+        shares = {name: share_of(fittest(name, ids), node_id) for name, ids in hosts.items() if node_id in ids}
         return {name: bits for name, bits in shares.items() if bits}
 
 

@@ -9,8 +9,10 @@ A report lists the draining partitions of all classes together. This keeps it sm
 class's slow turn in the same partition (one of 1024). Partitions open at the sender are not listed. They have no other
 owner in the sender's view, and the sender waited for any owner from an older view before opening them.
 
-Invariant within a lineage: an effect of an activation opened in view m never follows an effect of an activation opened
-in a later view.
+A partition may also drain while some of its keys stay active here, once all members know them; see `pins`.
+
+Invariant within a lineage, for each key: an effect of an activation opened in view m never follows an effect of an
+activation opened in a later view.
 
 The runtime drains the activations, and separately checks the lease before each turn and each effect.
 
@@ -121,6 +123,8 @@ class Handoff:
         self._seen: dict[Identity, int] = {}
         self._excused: frozenset[Identity] = frozenset()
         self._seq = 0
+        self._held = 0
+        """The partitions in the current report."""
         self._repeat_at = float("inf")
 
     @property
@@ -130,10 +134,10 @@ class Handoff:
 
     @property
     def held(self) -> int:
-        """A bitmask of the partitions that are still draining here, in any class."""
+        """A bitmask of the partitions that are still draining here, or have pins that a member may not know."""
         held = 0
         for share in self.shares.values():
-            held |= share.draining
+            held |= share.draining | (share.pinned if share.pins_known_in < share.number else 0)
         return held
 
     # Events
@@ -186,8 +190,8 @@ class Handoff:
         return self._open()
 
     def emptied(self, now: float) -> list[HandoffEffect]:
-        """Recheck the draining partitions after an activation in one of them has ended."""
-        if self._view is None or not self._settle():
+        """Recheck the draining partitions after an activation in one of them has ended, or pins have changed."""
+        if self._view is None or not (self._settle() or self.held != self._held):
             return []
         return [*self._announce(now), *self._open()]
 
@@ -235,11 +239,12 @@ class Handoff:
 
     def _announce(self, now: float) -> list[HandoffEffect]:
         self._seq += 1
+        self._held = self.held
         return self._tell(now)
 
     def _tell(self, now: float) -> list[HandoffEffect]:
         assert self._view is not None, "a report requires a view"
-        report = Drained(self._view.lineage, self._view.number, self._seq, self.held)
+        report = Drained(self._view.lineage, self._view.number, self._seq, self._held)
         unacknowledged = [member for member in self._others() if self._seen.get(member.identity, 0) < self._seq]
         again = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
         self._repeat_at = again if unacknowledged else float("inf")

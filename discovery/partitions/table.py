@@ -47,9 +47,12 @@ class Share:
         draining: Bitmask of the DRAINING partitions.
         number: The number of the view that these states reflect. It is written after lost partitions close and before
             gained ones open. A partition seen open between two reads of the same number is open under that view.
+        pinned: Bitmask of the partitions with an activation that is not counted, because its key is pinned; see `pins`.
+        pins_known_in: The number of the last view whose members all know those pins. Under a later view the partitions
+            count as held. The event loop sets a bit before it takes the activation off the count.
     """
 
-    __slots__ = ("draining", "number", "open", "opening", "running")
+    __slots__ = ("draining", "number", "open", "opening", "pinned", "pins_known_in", "running")
 
     def __init__(self) -> None:
         """Start with all partitions REMOTE."""
@@ -57,6 +60,8 @@ class Share:
         self.opening = 0
         self.draining = 0
         self.number = 0
+        self.pinned = 0
+        self.pins_known_in = 0
         self.running = [0] * PARTITIONS
 
     # On the actor event loop

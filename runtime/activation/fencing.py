@@ -39,6 +39,7 @@ def fence_activations(host: Host) -> Job:
     for cell in late:
         if cell.is_registered:
             _fence(cell, ())
+    host.lingering.fenced()
     host.ownership.fenced()
 
 

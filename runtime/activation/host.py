@@ -43,6 +43,7 @@ from .handler_tasks import stop_indexing, tasks_by_cell
 from .idempotency import Remembered, forget_replies, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
+from .lingering import Lingering, side_work
 from .mailbox import Mailbox
 from .outcomes import cancel_call, stopped
 from .ownership import FENCED, Ownership
@@ -121,6 +122,7 @@ class Host:
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
         self._retirements: dict[Cell, asyncio.Event] = {}
+        self.lingering = Lingering(self)
         self._idle_sweep = IdleSweep(self)
         self._background: dict[asyncio.Task[None], None] = {}
         self._is_drained = False
@@ -141,7 +143,7 @@ class Host:
         changed.set()
 
     def release_moved(self) -> None:
-        """Retire the keyed actors that the current view assigns to other nodes.
+        """Retire the keyed actors that the current view assigns to other nodes, except those that linger.
 
         An actor keeps running until its slice comes. That is safe because it is still counted, so the next owner waits.
         It is retired even if a later view returns it, because its partition must drain before it opens again.
@@ -152,8 +154,10 @@ class Host:
         cells = chain(waited_for, *(kind.pages.walk() for kind in kinds))
 
         def has_moved(cell: Cell) -> bool:
-            may_move = cell.spawn_state is None and cell.kind in owners
-            return may_move and cell.retiring is None and not self.ownership.belongs_here(cell, owners[cell.kind])
+            if cell.spawn_state is not None or cell.kind not in owners:
+                return False
+            stays = self.ownership.belongs_here(cell, owners[cell.kind]) or self.lingering.keeps(cell)
+            return not stays and cell.retiring is None
 
         def release() -> Job:
             slow: list[Cell] = []
@@ -520,6 +524,7 @@ class Host:
         self._pass_on(cell, reason)
         self.lifecycle.removed(cell, reason)
         self.ownership.leave(cell)
+        self.lingering.removed(cell)
         self.note_retired(cell)
 
     def _pass_on(self, cell: Cell, reason: str) -> None:
@@ -541,7 +546,7 @@ class Host:
         """Deliver a message of a removed cell to a new activation, here or on the new owner."""
         try:
             if self.kinds.owner(kind, key, None) == self.node_id and self.router.stopped is None:
-                if self._is_drained:
+                if self._is_drained and not self.kinds.pins.is_mine((kind.name, key)):
                     raise self._not_begun(display(kind.name, key), envelope)
                 cell = kind.cells.get(key) or self.activate(kind, key)
                 _take_over_key(cell, envelope[3])
@@ -593,7 +598,7 @@ class Host:
         self._is_drained = True
         await run_to_end(self._cancel_remaining())
         for _ in range(50):
-            if not self.count():
+            if not self.count() and self.kinds.pins.is_clear:
                 break
             await asyncio.sleep(0.02)
 
@@ -616,6 +621,11 @@ class Host:
         def may_retire(cell: Cell) -> bool:
             nonlocal is_awaited
             if cell.is_going or self.lifecycle.stops_with_its_parent(cell):
+                return False
+            if self.kinds.pins.is_mine((cell.kind.name, cell.key)):
+                return False  # `Lingering` retires it
+            if side_work(cell) is not None:
+                is_awaited = True
                 return False
             # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
             if has_users and cell.kind.group == BUILT_IN and cell.spawn_state is None:
@@ -656,6 +666,7 @@ class Host:
         """Return counts, by name."""
         return {
             "actors": self.count(),
+            "actors_lingering": len(self.lingering),
             "activations": self.activations,
             "restarts": self.restarts,
             "streams_open": sum(map(len, self.outflows.values())),

@@ -3,7 +3,8 @@
 A class is known by name only if a peer has referred to it and this process has not imported it.
 
 The owner of a keyed actor is a pure function of the view (`discovery.partitions.groups`): the ring over the members
-that host its class and match its placement. Classes with the same hosts share a ring.
+that host its class and match its placement. Classes with the same hosts share a ring. The exception is a pinned key,
+which belongs to the node where it lingers.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
+from ...actors.durable import DurableActor
 from ...actors.keys import key_for
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob
@@ -26,7 +28,9 @@ from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import FEATURE, Member, View, provider_feature
 from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
+from ...discovery.partitions.pins import Pins
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
+from ...discovery.partitions.versions import Versions, describe
 from .pages import Pages
 
 if TYPE_CHECKING:
@@ -38,6 +42,16 @@ KINDS_MAX = 65_536
 
 LOOK_AGAIN = 0.05
 """Minimum seconds between searches for a missing class."""
+
+
+def hosting_features(names: frozenset[str], room: int) -> dict[str, str]:
+    """Return the features that describe the hosted classes of these names, in at most `room` labels."""
+    actors = (imported_type(name) for name in sorted(names))
+    return describe(((_schema(one), one.messages) if one else (0, ()) for one in actors), room)
+
+
+def _schema(actor: ActorType) -> int:
+    return actor.cls.schema if issubclass(actor.cls, DurableActor) else 1
 
 
 class Kind:
@@ -145,6 +159,10 @@ class Kinds:
         self.members: dict[str, Member] = {}
         self.version = 0
         """Incremented with each view."""
+        self.pins = Pins()
+        """The keys that stay with a former owner; see `lingering`."""
+        self._pinned = self.pins.holders
+        self._versions = Versions(View("", 0, ()))
         self._node_id = node_id
         self._caller = caller
         self._allow_pickle = allow_pickle
@@ -290,6 +308,7 @@ class Kinds:
         self.view = view
         self.members = {member.id: member for member in view.members}
         self._hosts = self.groups.hosts(view)
+        self._versions = Versions(view)
         self.version += 1
 
     def hosts(self, kind: Kind) -> tuple[str, ...]:
@@ -302,6 +321,10 @@ class Kinds:
             self._hosts = self.groups.hosts(self.view)
             ids = self._hosts.setdefault(group, ())
         return ids or ()
+
+    def fittest(self, kind: Kind, ids: tuple[str, ...]) -> tuple[str, ...]:
+        """Return those of a class's hosts that run its fullest version; see `discovery.partitions.versions`."""
+        return self._versions.fittest(kind.name, ids)
 
     def _group(self, kind: Kind) -> str | None:
         """Return the name of a class's partition group; None if each node runs its own actors of the class."""
@@ -363,6 +386,8 @@ class Kinds:
 
     def owner_or_none(self, kind: Kind, key: Any) -> str | None:
         """Return the id of the member that owns a keyed actor; None if nobody hosts its class."""
+        if self._pinned and (holders := self._pinned.get((kind.name, key))):
+            return holders[0][0]
         owners = kind.owners if kind.version == self.version else self.owners(kind)
         if kind.is_alone:
             return owners[0]
@@ -383,7 +408,7 @@ class Kinds:
         """Return the owner's id for each partition of a class; empty if no member hosts it."""
         if kind.version != self.version:
             kind.version = self.version
-            ids = self.hosts(kind)
+            ids = self.fittest(kind, self.hosts(kind))
             kind.owners = owners_of(ids)
             kind.is_alone = len(ids) == 1
         return kind.owners

@@ -40,6 +40,8 @@ NOT_ADMITTED: Final = -2
 """`Cell.partition` before an activation is admitted, and after it has ended."""
 UNCOUNTED: Final = -1
 """`Cell.partition` of an activation that is counted in bulk, or whose class has no partitions."""
+PINNED: Final = -3
+"""`Cell.partition` of an activation that its pin protects instead of a count; see `lingering`."""
 FENCED: Final = "lost"
 """The stop reason of the activations of a fenced node. They must have no further effects."""
 
@@ -66,6 +68,8 @@ class Ownership:
         """Tells the membership's thread that a partition which drains may be empty."""
         self._node_id = node_id
         self._kinds = kinds
+        self._pinned = kinds.pins.holders
+        self._after_output: list[Callable[[], None]] = []
         self._gate = gate
         self._lease_watch = lease_watch
         self._paused: dict[Cell, None] = {}
@@ -96,6 +100,8 @@ class Ownership:
     def enter(self, cell: Cell) -> bool:
         """Count a keyed actor's activation if its partition is open here; return whether it was."""
         kind = cell.kind
+        if self._pinned and (kind.name, cell.key) in self._pinned:
+            return False
         share = kind.share
         if kind.is_bulk_counted and share is not None:
             number = share.number
@@ -134,9 +140,28 @@ class Ownership:
         if partition >= 0:
             share = cell.kind.share
             assert share is not None, "the activation was counted in this partition"
-            if not self._left and not self._ended:
-                self._lease_watch.loop.call_soon(self._release_counts)
+            self._release_soon()
             self._left[share, partition] = self._left.get((share, partition), 0) + 1
+
+    def pin(self, cell: Cell, share: Share, partition: int) -> None:
+        """Take an activation off its partition's count, because all members know its pin."""
+        share.pinned |= 1 << partition
+        if cell.partition >= 0:  # otherwise it is counted in bulk, and `_recount` has not come to it yet
+            share.leave(partition)
+        cell.partition = PINNED
+
+    def after_output(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the output of the activations that have ended is written. A fence drops it."""
+        self._release_soon()
+        self._after_output.append(callback)
+
+    @property
+    def _has_counts_to_release(self) -> bool:
+        return bool(self._left or self._ended or self._after_output)
+
+    def _release_soon(self) -> None:
+        if not self._has_counts_to_release:
+            self._lease_watch.loop.call_soon(self._release_counts)
 
     def _release_counts(self) -> None:
         if self._lease_watch.is_waiting and self._lease_watch.hold(self):
@@ -154,6 +179,9 @@ class Ownership:
             is_waited_for |= share.draining != 0
         if is_waited_for:
             self.emptied()
+        callbacks, self._after_output = self._after_output, []
+        for callback in callbacks:
+            callback()
 
     def _share(self, kind: Kind) -> Share | None:
         kind.share = None if kind.group is None else self.shares.get(kind.group)
@@ -175,7 +203,8 @@ class Ownership:
         return owners[partition] == self._node_id
 
     def view_changed(self) -> None:
-        """End bulk counting for the classes that this node no longer hosts alone."""
+        """Update the pins, and end bulk counting for the classes that this node no longer hosts alone."""
+        self.host.lingering.view_changed()
         recounts: list[Job] = []
         for kind in list(self._kinds.by_name.values()):
             if kind.is_bulk_counted and not self.stays(kind):
@@ -195,13 +224,13 @@ class Ownership:
             yield CHECK
         if self._recounts.pop(token, None) is None:
             return  # a fence has released the bulk count
-        if not self._left and not self._ended:
-            self._lease_watch.loop.call_soon(self._release_counts)
+        self._release_soon()
         self._ended.append(share)
         yield TASK
 
     def fenced(self) -> None:
         """Release all remaining counts, after `fence_activations` has removed every activation."""
+        self._after_output.clear()
         left, self._left = self._left, {}
         for (share, partition), count in left.items():
             share.leave(partition, count)
@@ -236,13 +265,13 @@ class Ownership:
 
     def resume(self) -> None:
         """Resume the paused cells, because the lease is back."""
-        if self._left or self._ended:
+        if self._has_counts_to_release:
             self._lease_watch.loop.call_soon(self._release_counts)  # once the links have written
         self.wake()
 
     def give_up(self) -> None:
         """Fail the messages in all mailboxes, because the lease is lost."""
-        if self._left or self._ended:
+        if self._has_counts_to_release:
             self._lease_watch.loop.call_soon(self._release_counts)
         if not self._is_refusing:
             self._is_refusing = True

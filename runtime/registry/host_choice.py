@@ -109,8 +109,9 @@ class HostChoice:
                 if await self.is_unrestricted(near):
                     return near
         elif isinstance(placement, LeastLoaded) and ids:
-            loads = await asyncio.gather(*(self._system.call(node, "load") for node in ids), return_exceptions=True)
-            known = [(load, node) for load, node in zip(loads, ids, strict=True) if isinstance(load, int)]
+            able = kinds.fittest(kind, ids)
+            loads = await asyncio.gather(*(self._system.call(node, "load") for node in able), return_exceptions=True)
+            known = [(load, node) for load, node in zip(loads, able, strict=True) if isinstance(load, int)]
             for _, node in sorted(known):
                 if await self.is_unrestricted(node):
                     return node
@@ -130,7 +131,7 @@ class HostChoice:
         if not ids:
             return kinds.owner(kind, key, None)  # raises the error for a class that no member hosts
         while ids:
-            node = owners_of(ids)[partition_of(key_hash(kind.name, key))]
+            node = owners_of(kinds.fittest(kind, ids))[partition_of(key_hash(kind.name, key))]
             if await self.is_unrestricted(node):
                 return node
             ids = tuple(other for other in ids if other != node)

@@ -441,7 +441,7 @@ class WatcherSide:
                     and (reason is not None or await self.may_watch(owner))
                     and await self._system.call(owner, "rewatch", *parts, reason)
                 ):
-                    if watch.reason == reason:
+                    if watch.reason == reason and not self._is_owned(watch):  # it may have been handed back
                         self._forget(number)
                     continue
                 if owner is not None and reason is None and (me := asyncio.current_task()) is not None:

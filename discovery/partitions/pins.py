@@ -1,0 +1,189 @@
+"""Pins: keys that stay on their old node for a while after their partition has moved. No I/O and no clock.
+
+A member *pins* a key whose activation must finish some work, and tells every other member. Each then treats that
+*holder* as the key's owner, and starts no activation of the key. Only when all have acknowledged the pin does the
+holder report the partition drained (`Share.pinned`), so the other keys of the partition move without waiting for the
+work. The holder withdraws the pin when the activation has ended. A pin also ends when its holder leaves the view,
+because the holder's lease has ended by then.
+
+A member gets one `Update` at a time, which is repeated until it is acknowledged. Updates are numbered, so a late copy
+has no effect. Updates of different holders are not ordered, so a key may have several; it is free when it has none.
+
+Invariant: while `is_announced`, every member knows this member as a holder of each key that it has pinned.
+
+References:
+    docs/internals/agreement.md, "Hand-off".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import NamedTuple
+
+from ..member import Identity
+
+Key = tuple[str, Hashable]
+"""An actor's class name and key."""
+
+BATCH = 200
+"""The most keys in one update."""
+
+
+class Update(NamedTuple):
+    """The keys that the sender has pinned (True) or released (False) since its previous update to one member."""
+
+    number: int
+    changes: list[tuple[Key, bool]]
+
+
+@dataclass(slots=True)
+class _Peer:
+    unsent: dict[Key, bool]
+    in_flight: Update | None = None
+    sent: int = 0
+    received: int = 0
+    holds: dict[Key, None] = field(default_factory=dict[Key, None])
+
+
+class Pins:
+    """The pins that one member knows: its own, and those of the others. Events return the keys whose holders change."""
+
+    def __init__(self) -> None:
+        """Start without a view."""
+        self.holders: dict[Key, list[Identity]] = {}
+        """The holders of each pinned key, the latest first. Always the same dict."""
+        self.me: Identity | None = None
+        self._peers: dict[Identity, _Peer] = {}
+        self._mine: dict[Key, None] = {}
+        self._awaited: dict[bool, dict[Key, set[Identity]]] = {True: {}, False: {}}
+        """The members that have yet to acknowledge each pin (True) and each release (False)."""
+
+    @property
+    def is_announced(self) -> bool:
+        """Whether all members know all of this member's pins."""
+        return not self._awaited[True]
+
+    @property
+    def is_clear(self) -> bool:
+        """Whether this member holds no key."""
+        return not self._mine and not self._awaited[False]
+
+    def is_mine(self, key: Key) -> bool:
+        """Return whether this member is a holder of a key."""
+        return self.me in self.holders.get(key, ())
+
+    def install(self, me: Identity, members: Iterable[Identity]) -> list[Key]:
+        """Follow a view. `members` are those that honour pins."""
+        self.me, before = me, self._peers
+        self._peers = {who: before.pop(who, None) or self._greet(who) for who in members if who != me}
+        changed: list[Key] = []
+        for who, peer in before.items():
+            changed += [self._drop(key, who) for key in peer.holds]
+            changed += self._settle(who, [(key, state) for state, keys in self._awaited.items() for key in keys])
+        return changed
+
+    def _greet(self, who: Identity) -> _Peer:
+        for key in self._mine:
+            self._awaited[True].setdefault(key, set()).add(who)
+        return _Peer(dict.fromkeys(self._mine, True))
+
+    def fence(self) -> None:
+        """Forget everything, because this run has ended."""
+        self.me = None
+        for table in (self.holders, self._peers, self._mine, *self._awaited.values()):
+            table.clear()
+
+    # This member's pins
+
+    def pin(self, key: Key) -> None:
+        """Hold a key that is active here, and that this member does not hold yet."""
+        assert self.me is not None, "an activation runs under a view"
+        self._mine[key] = None
+        self.holders.setdefault(key, []).insert(0, self.me)
+        self._announce(key, is_pinned=True)
+
+    def release(self, key: Key) -> list[Key]:
+        """Withdraw a pin whose activation has ended.
+
+        This member remains a holder until all know. Otherwise it would send the key's messages to members that send
+        them back.
+        """
+        del self._mine[key]
+        self._announce(key, is_pinned=False)
+        return [] if self._peers else self.let_go(key)
+
+    def let_go(self, key: Key) -> list[Key]:
+        """Stop being a holder of a released key, whether or not all members know yet."""
+        if key in self._mine or self.me is None or not self.is_mine(key):
+            return []
+        self._awaited[False].pop(key, None)
+        return [self._drop(key, self.me)]
+
+    def _announce(self, key: Key, *, is_pinned: bool) -> None:
+        self._awaited[not is_pinned].pop(key, None)
+        if self._peers:
+            self._awaited[is_pinned][key] = set(self._peers)
+        for peer in self._peers.values():
+            peer.unsent[key] = is_pinned
+
+    def behind(self) -> list[Identity]:
+        """Return the members for which there is an update."""
+        return [who for who, peer in self._peers.items() if peer.unsent or peer.in_flight]
+
+    def update_for(self, who: Identity) -> Update | None:
+        """Return the update to send to a member, if any. It is the same until it is `acknowledged`."""
+        peer = self._peers.get(who)
+        if peer is None:
+            return None
+        if peer.in_flight is None and peer.unsent:
+            peer.sent += 1
+            peer.in_flight = Update(peer.sent, [(key, peer.unsent.pop(key)) for key in [*islice(peer.unsent, BATCH)]])
+        return peer.in_flight
+
+    def acknowledged(self, who: Identity, update: Update) -> list[Key]:
+        """Record that a member has applied an update."""
+        peer = self._peers.get(who)
+        if peer is None or peer.in_flight is not update:
+            return []
+        peer.in_flight = None
+        return self._settle(who, [change for change in update.changes if change[0] not in peer.unsent])
+
+    def _settle(self, who: Identity, changes: list[tuple[Key, bool]]) -> list[Key]:
+        changed: list[Key] = []
+        for key, is_pinned in changes:
+            awaited = self._awaited[is_pinned]
+            if key in awaited:
+                awaited[key].discard(who)
+                if not awaited[key]:
+                    del awaited[key]
+                    changed += self.let_go(key)
+        return changed
+
+    # The pins of others
+
+    def receive(self, sender: Identity, to: Identity, update: Update) -> list[Key] | None:
+        """Apply another member's update. Return None if it must be sent again, because one of the views is behind."""
+        peer = self._peers.get(sender)
+        if peer is None or to != self.me:
+            return None
+        if update.number <= peer.received:
+            return []
+        peer.received = update.number
+        changed: list[Key] = []
+        for key, is_pinned in update.changes:
+            if is_pinned and key not in peer.holds:
+                peer.holds[key] = None
+                self.holders.setdefault(key, []).insert(0, sender)
+                changed.append(key)
+            elif not is_pinned and key in peer.holds:
+                del peer.holds[key]
+                changed.append(self._drop(key, sender))
+        return changed
+
+    def _drop(self, key: Key, holder: Identity) -> Key:
+        self.holders[key].remove(holder)
+        if not self.holders[key]:
+            del self.holders[key]
+        return key
