@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import hashlib
 import math
 import random
 import zlib
@@ -267,7 +266,7 @@ class Host:
             cell.remembered = OrderedDict()
         place = (message.name, once)
         # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
-        arguments = hashlib.sha256(self.codec.pack([list(args), kwargs or {}])).digest()
+        arguments = self.codec.digest([list(args), kwargs or {}])
         known = cell.remembered.get(place)
         if known is not None and known.expires > monotonic():
             known.join(arguments, sink, number, cell.name, message.name)

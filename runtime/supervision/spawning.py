@@ -114,8 +114,9 @@ class Spawner:
         transaction = open_transaction()
         if transaction is not None and not isinstance(placement, Local):
             # Copy the arguments now, because the turn may change them before it commits.
-            args, kwargs = cast("tuple[Any, Any]", self._host.codec.copy((props.args, props.kwargs)))
-            props = replace(props, args=args, kwargs=kwargs)
+            codec = self._host.codec
+            args, kwargs = cast("tuple[Any, Any]", codec.copy(codec.props_arguments(props.args, props.kwargs)))
+            props = replace(props, args=tuple(args), kwargs=kwargs)
         self._add_child(parent, ref, restart, is_up=False, is_named=name is not None)
         found = None if was_child else parent
         self.unfinished[ref] += 1
@@ -230,7 +231,7 @@ class Spawner:
         """Give a kept child new constructor arguments. Return False if it has ended or cannot be reached."""
         try:
             where = await self.locate_relative(ref)
-            args, kwargs = list(spec.props.args), spec.props.kwargs
+            args, kwargs = self._host.codec.props_arguments(spec.props.args, spec.props.kwargs)
             if where == self._host.node_id:
                 args, kwargs = cast("tuple[list[Any], dict[str, Any]]", self._host.codec.copy((args, kwargs)))
             return bool(await self._system.call(where, "renew", ref._type_name, ref._key, args, kwargs))
@@ -264,7 +265,7 @@ class Spawner:
         packed, args, kwargs = b"", props.args, props.kwargs
         if not is_local:
             try:
-                packed = self._host.codec.with_scripts().pack([list(args), kwargs])
+                packed = self._host.codec.with_scripts().pack(list(self._host.codec.props_arguments(args, kwargs)))
             except CodecError:
                 raise self._cannot_travel(props) from None
         parent_id = None if parent is None else (parent.kind.name, parent.key)
