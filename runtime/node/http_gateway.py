@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
 
@@ -16,6 +16,8 @@ from .node import Node
 if TYPE_CHECKING:
     from ..http.gateway.app import GatewayApp
 
+BEARER = {"type": "http", "scheme": "bearer"}
+
 
 def gateway(
     node: Node | Client,
@@ -26,6 +28,7 @@ def gateway(
     keys: Mapping[type[Actor], object] | None = None,
     errors: Mapping[type[Exception], int] | None = None,
     max_body: int = MAX_BODY,
+    security_scheme: Mapping[str, Any] = BEARER,
 ) -> GatewayApp:
     """Return an ASGI app that serves the exposed handlers of `classes` as ``POST /Class/key/method``.
 
@@ -45,6 +48,8 @@ def gateway(
         keys: The key type of each class whose keys are not strings: ``{Cart: int}``.
         errors: The status for each exception whose text callers may see: ``{OutOfStock: 409}``.
         max_body: Maximum bytes in a request's body.
+        security_scheme: What the OpenAPI document says about the credentials that `authenticate` reads, such as
+            ``{"type": "apiKey", "in": "header", "name": "X-Key"}``. A bearer token by default.
 
     Raises:
         ConfigError: If an option is invalid, or pydantic cannot read a handler's type hints.
@@ -58,6 +63,12 @@ def gateway(
 
     if not isinstance(node, Node | Client):
         raise ConfigError(f"the gateway takes a Node or a Client first, not {node!r}")
-    backend = ClientBackend(node) if isinstance(node, Client) else NodeBackend(lambda: node._parts.gateway)
-    access = Access(authenticate, authorize, backend.name)
-    return GatewayApp(backend, read_endpoints(classes, keys or {}), access, dict(errors or {}), max_body)
+    if not isinstance(security_scheme, Mapping) or "type" not in security_scheme:
+        raise ConfigError(f"security_scheme={security_scheme!r}: it takes an OpenAPI security scheme, such as {BEARER}")
+    if isinstance(node, Client):
+        backend: ClientBackend | NodeBackend = ClientBackend(node)
+    else:
+        backend = NodeBackend(lambda: node._parts.gateway, lambda: node._reports.responses)
+    access, endpoints = Access(authenticate, authorize, backend.name), read_endpoints(classes, keys or {})
+    security = security_scheme if callable(authenticate) else None
+    return GatewayApp(backend, endpoints, access, dict(errors or {}), max_body, security)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import time
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -105,6 +106,8 @@ class Reports:
         self._system, self._trust, self._membership = parts.system, parts.trust, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
+        self.responses = Counter[int]()
+        """The responses of the HTTP gateways on this node, by status."""
         self._reporter: Reporter | None = None
         self._observer: Observer | None = None
         parts.system.verbs[VERB] = self.answer

@@ -11,25 +11,28 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Message, Receive, Scope, Send
 
-from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed
+from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed, StoreError
 from ringcast.logger import get_logger
 
 from ....actors.ref import display
 from ...links.authorization import ActorName
+from ..mounts import own_path
 from .access import Access
 from .docs_page import docs_page
-from .endpoints import Arguments, Endpoint
+from .endpoints import Endpoint
 from .events import send_events
 from .invocation import Backend, Invocation
 from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of
+from .remote_frames import with_remote_frames
+from .server_stop import watch_server
 
 
 class GatewayApp:
     """Serves exposed handlers as ``/Class/key/method``. It must run on the event loop of its node or client.
 
     Attributes:
-        is_closing: Set it when the server shuts down, to end the open event streams.
+        is_closing: Set it when the server shuts down, to end the open event streams. Uvicorn's stop is noticed without.
     """
 
     def __init__(
@@ -39,6 +42,7 @@ class GatewayApp:
         access: Access,
         errors: Errors,
         max_body: int,
+        security: Mapping[str, Any] | None = None,
     ) -> None:
         """See `ringcast.http.gateway`."""
         check_errors(errors)
@@ -46,8 +50,14 @@ class GatewayApp:
             raise ConfigError(f"max_body={max_body!r}: it takes a number of bytes, at least 1")
         self.backend, self.endpoints, self.access = backend, endpoints, access
         self.errors, self.max_body = errors, max_body
-        self.document = describe(list(endpoints.values()), errors)
+        self.document = describe(list(endpoints.values()), errors, security)
         self.is_closing = False
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether calls can be served now. One hosted class is enough, or a missing class would stop all others."""
+        classes = {endpoint.message.class_name for endpoint in self.endpoints.values()}
+        return not self.is_closing and self.backend.can_serve(classes)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one ASGI connection."""
@@ -67,6 +77,7 @@ class _Exchange:
         self._app, self._scope, self._receive, self._send = app, scope, receive, send
         self._headers = _headers_of(scope)
         self._request = Request(scope, _limited(receive, app.max_body))
+        self._is_server_stopping = watch_server(receive)
         self._user: str | None = None
         self._invocation: Invocation | None = None
 
@@ -78,6 +89,7 @@ class _Exchange:
         except Exception as error:
             response = self._explain(error).response()
         if response is not None:
+            self._app.backend.count(response.status_code)
             await response(self._scope, self._receive, self._send)
 
     async def _respond(self) -> Response | None:
@@ -87,7 +99,7 @@ class _Exchange:
         self._user = user
         app.access.admitted(request, user)
         root = self._scope.get("root_path", "").rstrip("/")
-        path = self._scope["path"].removeprefix(f"{root}/").removeprefix("/")
+        path = own_path(self._scope).removeprefix("/")
         if path in ("openapi.json", "docs"):
             self._require_method(("GET", "HEAD"))
             document = {**app.document, "servers": [{"url": root or "/"}]}
@@ -99,11 +111,13 @@ class _Exchange:
         self._require_method(endpoint.methods)
         actor = ActorName(endpoint.message.class_name, endpoint.key_from(key))
         await app.access.authorize(who, actor, method)
-        invocation = Invocation(endpoint, actor.key, await self._arguments(endpoint), user, self._headers)
+        arguments = endpoint.arguments_from(await self._body(endpoint), app.backend.max_values())
+        invocation = Invocation(endpoint, actor.key, arguments, user, self._headers)
         self._invocation = invocation
         encode = partial(_encode, endpoint)
         if endpoint.message.streams:
             items, recheck = app.backend.stream(invocation), partial(self._recheck, who, actor, invocation)
+            app.backend.count(200)
             await send_events(items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain)
             return None
         result = await app.backend.call(invocation)
@@ -115,17 +129,17 @@ class _Exchange:
         if self._scope["method"] not in methods:
             raise Problem(405, f"Use {' or '.join(methods)} for this path.", headers={"Allow": ", ".join(methods)})
 
-    async def _arguments(self, endpoint: Endpoint) -> Arguments:
+    async def _body(self, endpoint: Endpoint) -> bytes:
         query = self._scope.get("query_string", b"")
         if self._scope["method"] == "GET":
-            return endpoint.arguments_from_query(query)
+            return endpoint.body_from_query(query)
         if query:  # ignoring it would silently run the handler with its defaults
             raise Problem(422, "A POST takes its arguments as a JSON object in the body, not in the query.")
-        return endpoint.arguments_from_body(await self._request.body())
+        return await self._request.body()
 
     async def _recheck(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
         """Raise if an open stream must end."""
-        if self._app.is_closing:
+        if self._app.is_closing or self._is_server_stopping():
             raise Problem(503, "The gateway is shutting down. Open the stream again.", MAYBE_EXECUTED)
         try:
             await self._app.access.authorize(who, actor, invocation.message.name)
@@ -141,7 +155,9 @@ class _Exchange:
             problem = error
         elif invocation is not None:
             message = invocation.message
-            problem = problem_of(error, display(message.class_name, invocation.key), message.name, app.errors)
+            is_repeatable = message.options.read_only or invocation.idempotency_key is not None
+            actor = display(message.class_name, invocation.key)
+            problem = problem_of(error, actor, message.name, app.errors, is_repeatable=is_repeatable)
         elif isinstance(error, HTTPException):  # from a hook
             problem = Problem(error.status_code, str(error.detail), headers=error.headers)
         else:
@@ -150,8 +166,11 @@ class _Exchange:
             app.access.refused(self._request, self._user, problem.detail)
         if problem.status >= 500:
             log = get_logger("ringcast").bind(node=app.backend.name(), path=self._scope["path"], status=problem.status)
-            if problem.detail == INTERNAL:
-                log.error("an HTTP call failed", exc_info=error)
+            if invocation is not None:
+                log = log.bind(handler=f"{invocation.message.class_name}.{invocation.message.name}")
+            if problem.detail == INTERNAL or isinstance(error, StoreError):
+                cause = error.__cause__ if error is problem else error
+                log.error("an HTTP call failed", exc_info=with_remote_frames(cause or error))
             else:
                 log.debug("an HTTP call got no reply", error=str(error))
         return problem
@@ -159,7 +178,7 @@ class _Exchange:
 
 def _encode(endpoint: Endpoint, value: Any) -> bytes:
     try:
-        return endpoint.encode(value)
+        return endpoint.result.write(value)
     except Exception as error:  # pydantic's `ValueError` must not match the application's `errors`
         raise Problem(500, INTERNAL, EXECUTED) from error
 

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from collections import Counter
+from collections.abc import Collection
+from typing import Any
 
+from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
+from ...routing.streams import StreamReader
 from .invocation import Invocation, Items
+
+MAX_VALUES = 1 << 16
+"""The gateway's own limit. The connected node applies its `NodeConfig.client_max_values`, which a client is not told."""
 
 
 class ClientBackend:
@@ -15,10 +22,23 @@ class ClientBackend:
     def __init__(self, client: Client) -> None:
         """Use a client that the application starts and closes."""
         self._client = client
+        self.responses = Counter[int]()
 
     def name(self) -> str:
         """See `Backend.name`."""
         return f"client {self._client.name}"
+
+    def max_values(self) -> int:
+        """See `Backend.max_values`."""
+        return MAX_VALUES
+
+    def can_serve(self, class_names: Collection[str]) -> bool:
+        """Return whether the client is connected. It is not told which classes the cluster hosts."""
+        return self._client.node is not None
+
+    def count(self, status: int) -> None:
+        """See `Backend.count`."""
+        self.responses[status] += 1
 
     def check(self, invocation: Invocation) -> None:
         """Do nothing: the connected node checks each call."""
@@ -30,7 +50,11 @@ class ClientBackend:
 
     def stream(self, invocation: Invocation) -> Items:
         """See `Backend.stream`."""
-        return cast(Items, self._method(invocation)(*invocation.args, **invocation.kwargs))
+        reader: StreamReader = self._method(invocation)(*invocation.args, **invocation.kwargs)
+        reader._number = reader._router.open_stream(reader, *reader._call)  # which sets the limit
+        if invocation.may_stay_quiet:
+            reader.limit = TIMEOUT_MAX
+        return reader
 
     def _method(self, invocation: Invocation) -> Any:
         ref = self._client.ref(invocation.cls, invocation.key)

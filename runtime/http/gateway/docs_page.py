@@ -8,7 +8,7 @@ from html import escape
 
 from starlette.responses import HTMLResponse
 
-from .endpoints import Schema
+from .json_types import Schema
 
 _HEAD = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Actors</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><link rel="icon" href="data:,"><style>
@@ -82,4 +82,4 @@ def _type(schema: Schema) -> str:
     for inner in ("items", "additionalProperties"):
         if isinstance(schema.get(inner), dict):
             return f"{schema['type']} of {_type(schema[inner])}"
-    return str(schema.get("format") or schema.get("type", "any"))
+    return str(schema.get("format") or schema.get("contentEncoding") or schema.get("type", "any"))

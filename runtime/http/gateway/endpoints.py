@@ -6,11 +6,12 @@ import contextlib
 import inspect
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any, NotRequired, cast, get_args, get_type_hints
+from typing import Annotated, Any, NotRequired, cast, get_args, get_type_hints
 from urllib.parse import parse_qs
 
 import typing_extensions
-from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
+from pydantic import ValidationError
+from pydantic.fields import FieldInfo
 from pydantic_core import from_json
 
 from ringcast.errors import ConfigError
@@ -22,20 +23,23 @@ from ....actors.signatures import signature
 from ....discovery.partitions.ring import check_key
 from ...clients.call_frame import KEY_MAX
 from ...links.authorization import short_name
+from .bodies import as_utf8, check_values
+from .json_types import CONFIG, JsonType, Schema
 from .problems import Problem
 
-Schema = dict[str, Any]
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
-_JSON = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", allow_inf_nan=False)
 _ERRORS_SHOWN = 10
+_ERRORS_READ = 10_000
+"""Pydantic can only list all errors at once, at about 1 KiB each."""
 
 
 class Endpoint:
     """One exposed handler.
 
     Attributes:
-        key, arguments, result: Pydantic's adapters. For a stream, `result` describes one item.
+        key, arguments, result: Their types. For a stream, `result` describes one item.
+        defaults: The handler's own defaults, by the parameter's name in a request.
         methods: The HTTP methods that call the handler.
         json_parameters: The parameters whose value in a query is JSON text, because it has a structure.
     """
@@ -49,23 +53,30 @@ class Endpoint:
         self.parameters = list(signature(message.function).parameters.values())[1:]
         hints = get_type_hints(message.function, include_extras=True)
         fields: dict[str, Any] = {}
+        self.defaults: dict[str, Any] = {}
         for parameter in self.parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise TypeError(f"arguments are passed by name, so {parameter} cannot be filled")
             hint = hints.get(parameter.name, Any)
-            fields[parameter.name] = hint if parameter.default is parameter.empty else cast(Any, NotRequired)[hint]
+            if isinstance(parameter.default, FieldInfo):  # pydantic then fills in the default
+                hint = cast(Any, Annotated)[hint, parameter.default]
+            elif parameter.default is not parameter.empty:
+                alias = FieldInfo.from_annotation(hint).validation_alias
+                self.defaults[alias if isinstance(alias, str) else parameter.name] = parameter.default
+                hint = cast(Any, NotRequired)[hint]
+            fields[parameter.name] = hint
         body = cast(Any, typing_extensions).TypedDict(f"{self.class_name}_{message.name}", fields)
-        body.__pydantic_config__ = {**_JSON, "extra": "forbid"}
+        body.__pydantic_config__ = {**CONFIG, "extra": "forbid"}
         returned = hints.get("return", Any)
-        self.result = _adapter(next(iter(get_args(returned)), Any) if message.streams else returned)
-        self.key, self.arguments = _adapter(key_type), TypeAdapter[dict[str, Any]](body)
-        result, key = self.result.json_schema(mode="serialization"), self.key.json_schema()
+        self.result = JsonType(next(iter(get_args(returned)), Any) if message.streams else returned)
+        self.key, self.arguments = JsonType(key_type), JsonType(body)
+        result, key = self.result.schema("serialization"), self.key.schema()
         self.result_types = {one.get("type") for one in _alternatives(result, result)}
         self.has_json_key = _is_structured(key, key)
         self.json_parameters: set[str] = set()
         self._repeated: set[str] = set()
         self._numbers: set[str] = set()
-        whole = self.arguments.json_schema()
+        whole = self.arguments.schema()
         for name, schema in whole["properties"].items():
             self._choose_query_form(name, schema, whole)
 
@@ -84,7 +95,8 @@ class Endpoint:
         try:
             if len(text.encode()) > KEY_MAX:
                 raise ValueError(f"the key has more than {KEY_MAX} bytes")
-            key = plain_key(self.key.validate_json(text) if self.has_json_key else self.key.validate_python(text))
+            validator = self.key.validator
+            key = plain_key(validator.validate_json(text) if self.has_json_key else validator.validate_python(text))
             check_key(key)
         except ValidationError as error:
             raise _invalid(error, "key") from None
@@ -92,18 +104,19 @@ class Endpoint:
             raise Problem(422, f"key: {error}") from None
         return key
 
-    def arguments_from_query(self, query: bytes) -> Arguments:
-        """Return the arguments in a query string, or raise a 422 `Problem`."""
+    def body_from_query(self, query: bytes) -> bytes:
+        """Return the arguments in a query string as a JSON object."""
         given: dict[str, Any] = {}
         for name, texts in parse_qs(query.decode(errors="replace"), keep_blank_values=True).items():
             values = [_parsed(text) for text in texts] if name in self.json_parameters | self._numbers else texts
             given[name] = values if name in self._repeated or len(values) > 1 else values[0]
-        return self.arguments_from_body(json.dumps(given).encode())
+        return json.dumps(given).encode()
 
-    def arguments_from_body(self, body: bytes) -> Arguments:
-        """Return the arguments in a JSON object, or raise a 422 `Problem`. The handler applies its own defaults."""
+    def arguments_from(self, body: bytes, max_values: int) -> Arguments:
+        """Return the arguments in a JSON object, or raise a 413 or 422 `Problem`. The handler applies its defaults."""
+        check_values(body := as_utf8(body), max_values)
         try:
-            kwargs = self.arguments.validate_json(body or b"{}")
+            kwargs: dict[str, Any] = self.arguments.read(body or b"{}")
         except ValidationError as error:
             raise _invalid(error, "body") from None
         args: list[Any] = []
@@ -113,10 +126,6 @@ class Endpoint:
                 break
             args.append(kwargs.pop(parameter.name, parameter.default))
         return tuple(args), kwargs
-
-    def encode(self, value: Any) -> bytes:
-        """Return a result or a stream item as one line of JSON."""
-        return self.result.dump_json(value, by_alias=True, warnings=False)
 
 
 def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], Any]) -> dict[tuple[str, str], Endpoint]:
@@ -153,13 +162,6 @@ def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], An
     return endpoints
 
 
-def _adapter(hint: Any) -> TypeAdapter[Any]:
-    try:
-        return TypeAdapter[Any](hint, config=_JSON)
-    except PydanticUserError:  # a class takes a configuration only from a type around it
-        return TypeAdapter[Any](cast(Any, typing_extensions).NewType("Result", hint), config=_JSON)
-
-
 def _alternatives(schema: Schema, whole: Schema) -> list[Schema]:
     """Return the members of a union, with references resolved."""
     if "$ref" in schema:
@@ -180,6 +182,8 @@ def _parsed(text: str) -> Any:
 
 
 def _invalid(error: ValidationError, whole: str) -> Problem:
+    if error.error_count() > _ERRORS_READ:
+        return Problem(422, f"{whole}: {error.error_count()} errors. Send less to see them.", name="WrongArguments")
     found = error.errors(include_url=False, include_context=False, include_input=False)[:_ERRORS_SHOWN]
     lines = [f"{'.'.join(map(str, one['loc']))[:200] or whole}: {one['msg'][:500]}" for one in found]
     return Problem(422, "; ".join(lines), name="WrongArguments")

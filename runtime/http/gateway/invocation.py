@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX
@@ -21,7 +21,8 @@ class Invocation:
         """Read the headers, or raise a 400 or 406 `Problem`."""
         self.cls, self.message, self.key, self.user = endpoint.cls, endpoint.message, key, user
         self.args, self.kwargs = arguments
-        self.traceparent = headers.get("traceparent", "").partition(" ")[0]
+        # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
+        self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
         self.is_told = False
         self.timeout: float | None = None
         self.idempotency_key: str | None = None
@@ -37,6 +38,11 @@ class Invocation:
             raise Problem(406, "This handler streams its reply: send Accept: text/event-stream.")
         if accept == "text/event-stream" and not self.message.streams:
             raise Problem(406, "This handler does not stream its reply: send Accept: application/json.")
+
+    @property
+    def may_stay_quiet(self) -> bool:
+        """Whether a stream waits for its next item without a limit. A browser's ``EventSource`` cannot ask for that."""
+        return self.timeout is None and self.message.options.timeout is None
 
     def _read_preferences(self, header: str) -> None:
         """Apply a ``Prefer`` header (RFC 7240). Unknown preferences are ignored."""
@@ -66,6 +72,17 @@ class Backend(Protocol):
     def name(self) -> str:
         """Return the name of this process in logs."""
         ...
+
+    def max_values(self) -> int:
+        """Return how many values the arguments of one call may have."""
+        ...
+
+    def can_serve(self, class_names: Collection[str]) -> bool:
+        """Return whether calls can be sent now, to at least one of these classes."""
+        ...
+
+    def count(self, status: int) -> None:
+        """Count a response for the metrics."""
 
     def check(self, invocation: Invocation) -> None:
         """Raise `NotAllowed` if the node's own rules forbid the call."""

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CodecError, MailboxFull, WrongArguments
+from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, WrongArguments
 
+from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import ActorRef
 from ....security.identity import CLIENT, Identity
 from ...clients.gateway import Gateway
@@ -24,8 +26,8 @@ from ...links.calls import SCALARS, Parcel
 from ...links.sealed_calls import PASSING, packed_caller
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
+from .bodies import too_many_values
 from .invocation import Invocation, Items
-from .problems import Problem
 from .user_call import UserCall
 
 if TYPE_CHECKING:
@@ -38,14 +40,29 @@ SIGNER = "http"
 class NodeBackend:
     """A `Backend` on a member."""
 
-    def __init__(self, parts: Callable[[], Gateway]) -> None:
-        """Take a getter for the node's client gateway, which is new in each run of the node."""
-        self._parts = parts
+    def __init__(self, parts: Callable[[], Gateway], responses: Callable[[], Counter[int]]) -> None:
+        """Take getters for the node's client gateway and its counts of statuses, which are new in each run."""
+        self._parts, self._responses = parts, responses
         self._calls = self._bytes = 0
 
     def name(self) -> str:
         """See `Backend.name`."""
         return self._parts().trust.node_id
+
+    def max_values(self) -> int:
+        """See `Backend.max_values`."""
+        return self._parts().config.client_max_values
+
+    def can_serve(self, class_names: Collection[str]) -> bool:
+        """See `Backend.can_serve`."""
+        parts = self._parts()
+        members = parts.host.kinds.members.values()
+        is_hosted = any(not one.leaving and not one.hosts.isdisjoint(class_names) for one in members)
+        return is_hosted and parts.router.stopped is None and parts.host.gate.is_open
+
+    def count(self, status: int) -> None:
+        """See `Backend.count`."""
+        self._responses()[status] += 1
 
     def check(self, invocation: Invocation) -> None:
         """See `Backend.check`."""
@@ -71,7 +88,8 @@ class NodeBackend:
         parts = self._parts()
         ref = parts.host.kinds.ref(invocation.cls, invocation.key)
         reader = StreamReader(parts.router, ref, invocation.message, (), {})
-        call, reader.limit = self._send(parts, invocation, ref, reader)
+        call, limit = self._send(parts, invocation, ref, reader)
+        reader.limit = TIMEOUT_MAX if invocation.may_stay_quiet else limit
         reader._number = call.number  # the request is sent, so the reader must not send its own
         return reader
 
@@ -134,15 +152,14 @@ def _check_values(sealed: bytes, config: NodeConfig) -> None:
     """Refuse arguments whose decoding would block the owner's event loop for longer than a client's may."""
     for steps, _ in enumerate(weigh_slowly(sealed, config.client_decoded_bytes), 1):
         if steps * PART > config.client_max_values:
-            limit = f"NodeConfig(client_max_values={config.client_max_values})"
-            raise Problem(413, f"The arguments have more values than {limit} allows. Send less at once.")
+            raise too_many_values(config.client_max_values)
 
 
 def _start_span(router: TracingRouter, call: UserCall, invocation: Invocation) -> str | None:
     """Trace a call under the current span or the request's ``traceparent``; return the message's trace field."""
     from ...tracing.propagation import decode
 
-    parent = decode(invocation.traceparent)
+    parent = decode(invocation.trace)
     if (span := router.spans.call(call.route, call.message, is_told=invocation.is_told, parent=parent)) is None:
         return None
     if invocation.is_told:
@@ -153,5 +170,8 @@ def _start_span(router: TracingRouter, call: UserCall, invocation: Invocation) -
 
 
 def _record_loss(parts: Gateway, told: UserCall) -> None:
-    if not told.cancelled() and (error := told.exception()) is not None:
+    if told.cancelled() or (error := told.exception()) is None:
+        return
+    # When this node stops, it only ceases to wait. The owner handles a tell that it has received.
+    if not (isinstance(error, NodeStopped) and parts.router.stopped is not None and error.certainty is not NOT_SENT):
         parts.host.dead.add(told.route.name, told.message.name, f"{type(error).__name__}: {error}")

@@ -5,19 +5,18 @@ from __future__ import annotations
 import contextlib
 import inspect
 import json
-from typing import Any, Literal
-
-from pydantic import TypeAdapter
-from pydantic.json_schema import GenerateJsonSchema
-from pydantic_core import to_json
+from collections.abc import Mapping
+from typing import Any
 
 from ringcast.errors import Certainty
 from ringcast.version import __version__
 
-from .endpoints import Endpoint, Schema
+from .endpoints import Endpoint
+from .json_types import JsonType, Mode, Schema, SchemaWriter
 from .problems import MEDIA_TYPE, Errors
 
 _SCHEMAS = "#/components/schemas/"
+_ANY = JsonType(Any)
 _TEXT = {"type": "string"}
 _PROBLEM = {
     "type": _TEXT,
@@ -29,29 +28,24 @@ _PROBLEM = {
 _FAILURES = {
     401: "The request has no valid credentials",
     403: "The call is not allowed",
+    413: "The request is too large",
     422: "The key or the arguments are wrong",
-    502: "A node was lost; the call may have had effects",
+    502: "A node or the store was lost; the call may have had effects",
     503: "The call was not made; try again",
     504: "The time limit is over",
 }
 
 
-class _Schemas(GenerateJsonSchema):
-    def bytes_schema(self, schema: object) -> Schema:
-        """Describe bytes as text. Client generators take pydantic's format ``binary`` for a file."""
-        return dict(_TEXT)
-
-
-def describe(endpoints: list[Endpoint], errors: Errors) -> Schema:
-    """Return the document, without its ``servers``."""
-    inputs: list[tuple[tuple[Endpoint, str], Literal["validation", "serialization"], TypeAdapter[Any]]] = []
+def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, Any] | None) -> Schema:
+    """Return the document, without its ``servers``. `security` is the scheme by which users authenticate, if any."""
+    inputs: list[tuple[tuple[Endpoint, str], Mode, Any]] = []
     for one in endpoints:
-        inputs.append(((one, "key"), "validation", one.key))
-        inputs.append(((one, "body"), "validation", one.arguments))
-        inputs.append(((one, "result"), "serialization", one.result))
-    found, shared = TypeAdapter.json_schemas(inputs, ref_template=_SCHEMAS + "{model}", schema_generator=_Schemas)
+        inputs.append(((one, "key"), "validation", one.key.core))
+        inputs.append(((one, "body"), "validation", one.arguments.core))
+        inputs.append(((one, "result"), "serialization", one.result.core))
+    found, shared = SchemaWriter(ref_template=_SCHEMAS + "{model}").generate_definitions(inputs)
     schemas = {name: schema for (name, _), schema in found.items()}
-    named: Schema = shared["$defs"]
+    named: Schema = {str(name): schema for name, schema in shared.items()}
     for name, schema in named.items():
         schema["title"] = name  # client generators name classes by their titles, which pydantic may repeat
     named["ringcast.Problem"] = {"type": "object", "properties": _PROBLEM, "required": list(_PROBLEM)}
@@ -77,22 +71,24 @@ def describe(endpoints: list[Endpoint], errors: Errors) -> Schema:
             post["requestBody"] = {"required": "required" in body, "content": _json(schemas[one, "body"])}
         operations["post"] = post
     classes = {one.class_name: inspect.cleandoc(one.cls.__doc__ or "") for one in endpoints}
-    return {
+    document: Schema = {
         "openapi": "3.1.0",
         "info": {"title": "Actors", "version": __version__},
         "tags": [{"name": name, "description": text} for name, text in classes.items()],
         "paths": paths,
         "components": {"schemas": named},
     }
+    if security is not None:
+        document["components"]["securitySchemes"] = {"user": dict(security)}
+        document["security"] = [{"user": list[str]()}]
+    return document
 
 
 def _add_defaults(endpoint: Endpoint, body: Schema) -> None:
-    for parameter in endpoint.parameters:
-        if parameter.default is not parameter.empty:
+    for name, default in endpoint.defaults.items():
+        if default is not None and name in body["properties"]:
             with contextlib.suppress(ValueError):  # a sentinel has no JSON form
-                default = json.loads(to_json(parameter.default, bytes_mode="base64", inf_nan_mode="null"))
-                if default is not None:
-                    body["properties"][parameter.name]["default"] = default
+                body["properties"][name]["default"] = json.loads(_ANY.write(default))
 
 
 def _json(schema: Schema) -> Schema:

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from http.client import responses
 
+from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from ringcast.errors import (
@@ -74,8 +75,11 @@ def check_errors(errors: Errors) -> None:
             raise ConfigError(f"errors={{{cls!r}: {status!r}}}: it maps exception classes to statuses from 400 to 599")
 
 
-def problem_of(error: Exception, actor: str, method: str, errors: Errors) -> Problem:
-    """Return the problem for a failed call to `actor`. Ringcast's own texts name nodes, so they are not passed on."""
+def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_repeatable: bool = False) -> Problem:
+    """Return the problem for a failed call to `actor`. Ringcast's own texts name nodes, so they are not passed on.
+
+    `is_repeatable` says that a second run of the call does no harm: it only reads, or has an idempotency key.
+    """
     certainty = _certainty(error, actor, method)
     if isinstance(error, RemoteError):
         for cls, status in errors.items():
@@ -88,6 +92,8 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors) -> Pro
             return Problem(errors[base], str(error), certainty, name=base.__name__)
     is_unsent = certainty is NOT_SENT
     match error:
+        case HTTPException() if 400 <= error.status_code < 600:
+            return Problem(error.status_code, str(error.detail), certainty, headers=error.headers)
         case NotAllowed():
             status, detail = 403, str(error)
         case WrongArguments() if is_unsent:
@@ -100,6 +106,12 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors) -> Pro
             status, detail = 503, "No node can run the actor now. The call was not made; try again."
         case MailboxFull() | Unreachable() | NodeStopped():
             status, detail = 502, "The actor, or one that it called, became unavailable. The call may have had effects."
+        case StoreError() if "which does not load" in str(error) and "newer code" not in str(error):  # no retry helps
+            return Problem(500, INTERNAL, certainty)
+        case StoreError() if is_unsent or is_repeatable:
+            status, detail = 503, "The actor's state cannot be loaded or saved now. Try again."
+        case StoreError():
+            status, detail = 502, "The store became unavailable during the call. The call may have had effects."
         case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
             status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
         case _:

@@ -1,0 +1,50 @@
+"""The JSON form of the types that the codec can send and pydantic does not know."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple, cast
+
+
+class ForeignType(NamedTuple):
+    """How one class is read from JSON and written to it.
+
+    Attributes:
+        load: Makes an instance from JSON text.
+        dump: Turns an instance into values that pydantic can write.
+        describe: Returns the JSON schema.
+    """
+
+    load: Callable[[bytes], Any]
+    dump: Callable[[Any], Any]
+    describe: Callable[[], dict[str, Any]]
+
+
+def foreign_type(cls: type) -> ForeignType | None:
+    """Return the JSON form of a msgspec struct, or None for any other class."""
+    msgspec: Any = sys.modules.get("msgspec")
+    if msgspec is not None and issubclass(cls, msgspec.Struct):
+        load = partial(msgspec.json.decode, type=cls)
+        return ForeignType(load, msgspec.to_builtins, lambda: _self_contained(msgspec.json.schema(cls)))
+    return None
+
+
+def _self_contained(schema: dict[str, Any]) -> dict[str, Any]:
+    """Replace a schema's references by their definitions. A type that contains itself is left open there."""
+    named = schema.pop("$defs", {})
+
+    def inlined(part: Any, around: tuple[str, ...]) -> Any:
+        if isinstance(part, list):
+            return [inlined(one, around) for one in cast("list[Any]", part)]
+        if not isinstance(part, dict):
+            return part
+        fields = cast("dict[str, Any]", part)
+        if isinstance(reference := fields.get("$ref"), str):
+            name = reference.rpartition("/")[2]
+            return {"title": name} if name in around else inlined(named[name], (*around, name))
+        is_union = "anyOf" in fields or "oneOf" in fields  # its `discriminator` holds references too
+        return {name: inlined(one, around) for name, one in fields.items() if not is_union or name != "discriminator"}
+
+    return cast("dict[str, Any]", inlined(schema, ()))

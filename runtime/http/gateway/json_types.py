@@ -1,0 +1,217 @@
+"""`JsonType`: reads and writes the values of one type hint as JSON.
+
+Pydantic builds the core schema of the hint. It is rewritten where pydantic has no setting for what the gateway needs:
+
+* Bytes are base64 in the standard alphabet, except in a pydantic model, which keeps its own settings.
+* The classes of `foreign_types` get a JSON form.
+* For a large body, each collection stops at its first wrong item.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from base64 import b64encode
+from collections.abc import Callable
+from functools import cache, cached_property, partial
+from typing import Any, Literal, TypeVar, cast
+
+import typing_extensions
+from pydantic import ConfigDict, PydanticUserError, TypeAdapter
+from pydantic.json_schema import GenerateJsonSchema
+from pydantic_core import (
+    CoreConfig,
+    PydanticSerializationError,
+    PydanticSerializationUnexpectedValue,
+    SchemaSerializer,
+    SchemaValidator,
+    core_schema,
+    to_json,
+)
+
+from .foreign_types import ForeignType, foreign_type
+
+T = TypeVar("T")
+Schema = dict[str, Any]
+Mode = Literal["validation", "serialization"]
+
+CONFIG = ConfigDict(val_json_bytes="base64", allow_inf_nan=False, arbitrary_types_allowed=True)
+_CORE_CONFIG = CoreConfig(val_json_bytes="base64", allow_inf_nan=False)
+
+SMALL_BODY = 1000
+"""Bytes up to which all the errors of a body are collected."""
+
+_DESCRIBE = "ringcast"
+"""The key in a core schema's metadata of the function that returns its JSON schema."""
+_NOT_SCHEMAS = frozenset({"config", "default", "expected", "members", "metadata", "serialization"})
+_COLLECTIONS = frozenset({"dict", "frozenset", "list", "set", "tuple"})
+_RECORDS = frozenset({"dataclass", "model", "typed-dict"})
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+
+
+class JsonType:
+    """One type hint.
+
+    Attributes:
+        core: The rewritten core schema.
+    """
+
+    def __init__(self, hint: Any) -> None:
+        """Raise whatever pydantic raises for a hint that it cannot read."""
+        self._has_records = False
+        self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
+        self.validator = _compiled(SchemaValidator, self.core)
+
+    def schema(self, mode: Mode = "validation") -> Schema:
+        """Return the JSON schema, or raise `TypeError` if the hint names a class that has no JSON form."""
+        return SchemaWriter().generate(self.core, mode)
+
+    def read(self, text: bytes) -> Any:
+        """Return the validated value of JSON text, or raise pydantic's `ValidationError`."""
+        return (self.validator if len(text) <= SMALL_BODY else self._hasty_validator).validate_json(text)
+
+    def write(self, value: Any) -> bytes:
+        """Return a value as one line of JSON.
+
+        If the hint has records and the value is something else, such as a dict, it is validated first. That leaves out
+        the fields that the records lack. Any other value is written as it is, whatever its hint says.
+
+        Raises:
+            ValueError: If the value does not fit the records, or has no JSON form.
+        """
+        try:
+            return self._serializer.to_json(value, by_alias=True, warnings="error")
+        except PydanticSerializationError:
+            if not self._has_records:
+                return _any_type()._serializer.to_json(value, by_alias=True)
+        try:
+            fitted = self.validator.validate_python(value, from_attributes=True, by_name=True)
+        except TypeError:  # pydantic before 2.11 has no `by_name`
+            fitted = self.validator.validate_python(value, from_attributes=True)
+        return self._serializer.to_json(fitted, by_alias=True, warnings=False)
+
+    @cached_property
+    def _serializer(self) -> SchemaSerializer:
+        return _compiled(SchemaSerializer, self.core)
+
+    @cached_property
+    def _hasty_validator(self) -> SchemaValidator:
+        def hasty(schema: Schema, is_in_model: bool) -> Schema:
+            return {**schema, "fail_fast": True} if schema["type"] in _COLLECTIONS else schema
+
+        return _compiled(SchemaValidator, _rewritten(self.core, hasty))
+
+    def _adapt(self, schema: Schema, is_in_model: bool) -> Schema:
+        kind = schema["type"]
+        if kind == "is-instance" and (foreign := foreign_type(schema["cls"])) is not None:
+            self._has_records |= hasattr(schema["cls"], "__struct_fields__")
+            return {**schema, **_foreign_schema(schema["cls"], foreign)}
+        self._has_records |= kind in _RECORDS
+        if is_in_model:
+            return schema
+        if "serialization" in schema:
+            if schema.get("schema", {}).get("type") == "bytes":  # such as `Base64Bytes`, which decodes by itself
+                text = core_schema.no_info_before_validator_function(_encoded, {"type": "bytes"})
+                return {**schema, "schema": text}
+        elif kind == "bytes":
+            return {**schema, "serialization": _writing(partial(_dump, bytes, _base64)), "metadata": {_DESCRIBE: True}}
+        elif kind == "any":
+            return {**schema, "serialization": _writing(_writable)}
+        return schema
+
+
+class SchemaWriter(GenerateJsonSchema):
+    """Writes the JSON schemas of rewritten core schemas."""
+
+    def bytes_schema(self, schema: core_schema.BytesSchema) -> Schema:
+        """Describe bytes as text. Client generators take pydantic's format ``binary`` for a file."""
+        return {"type": "string", **({"contentEncoding": "base64"} if _DESCRIBE in schema.get("metadata", {}) else {})}
+
+    def function_plain_schema(self, schema: core_schema.PlainValidatorFunctionSchema) -> Schema:
+        """Describe a foreign type, or leave the schema to pydantic."""
+        describe = schema.get("metadata", {}).get(_DESCRIBE)
+        return super().function_plain_schema(schema) if describe is None else cast(Schema, describe())
+
+    def is_instance_schema(self, schema: core_schema.IsInstanceSchema) -> Schema:
+        """Raise `TypeError`: the class has no JSON form."""
+        raise TypeError(f"{schema['cls']!r} has no JSON form, unless ringcast.register gives it one")
+
+
+def _adapter(hint: Any) -> TypeAdapter[Any]:
+    try:
+        return TypeAdapter[Any](hint, config=CONFIG)
+    except PydanticUserError:  # a class takes a configuration only from a type around it
+        return TypeAdapter[Any](cast(Any, typing_extensions).NewType("Result", hint), config=CONFIG)
+
+
+@cache
+def _any_type() -> JsonType:
+    return JsonType(Any)
+
+
+def _rewritten(part: Any, change: Callable[[Schema, bool], Schema], is_in_model: bool = False) -> Any:
+    """Return a copy of a core schema with ``change(schema, is_in_model)`` applied to each part, innermost first."""
+    if type(part) in (list, tuple):
+        return type(part)(_rewritten(one, change, is_in_model) for one in part)
+    if type(part) is not dict:
+        return part
+    entries = cast(Schema, part)
+    if not isinstance(entries.get("type"), str):  # fields by name, or choices by tag
+        return {name: _rewritten(one, change, is_in_model) for name, one in entries.items()}
+    is_in_model = is_in_model or hasattr(entries.get("cls"), "__pydantic_validator__")
+    copied = {
+        name: one if name in _NOT_SCHEMAS else _rewritten(one, change, is_in_model) for name, one in entries.items()
+    }
+    return change(copied, is_in_model)
+
+
+def _compiled(cls: Callable[..., T], core: Any) -> T:
+    try:
+        return cls(core, _CORE_CONFIG, _use_prebuilt=False)  # or models would use the schemas that they were built with
+    except TypeError:  # an older pydantic
+        return cls(core, _CORE_CONFIG)
+
+
+def _writing(function: Callable[[Any], Any]) -> core_schema.SerSchema:
+    return core_schema.plain_serializer_function_ser_schema(function, when_used="json")
+
+
+def _foreign_schema(cls: type, foreign: ForeignType) -> Schema:
+    def load(value: Any) -> Any:
+        try:
+            return value if isinstance(value, cls) else foreign.load(to_json(value))
+        except Exception as error:  # pydantic reports only a `ValueError` as wrong input
+            raise ValueError(f"not a valid {cls.__name__}: {error}") from error
+
+    writing = _writing(partial(_dump, cls, foreign.dump))
+    metadata = {_DESCRIBE: foreign.describe}
+    return dict(core_schema.no_info_plain_validator_function(load, serialization=writing, metadata=metadata))
+
+
+def _dump(cls: type, dump: Callable[[Any], Any], value: Any) -> Any:
+    if not isinstance(value, cls):  # a union then tries its next member
+        raise PydanticSerializationUnexpectedValue(f"expected {cls.__name__}")
+    return dump(value)
+
+
+def _encoded(value: Any) -> Any:
+    return value.encode() if isinstance(value, str) else value
+
+
+def _base64(data: bytes | bytearray) -> str:
+    return b64encode(data).decode()
+
+
+def _writable(value: Any) -> Any:
+    """Replace the bytes and the foreign types in a value that has no hint."""
+    cls = cast("type[Any]", type(value))
+    if cls in _SCALARS or hasattr(cls, "__pydantic_serializer__"):
+        return value
+    if issubclass(cls, bytes | bytearray):
+        return _base64(value)
+    if issubclass(cls, dict):
+        return {_base64(name) if type(name) is bytes else name: _writable(one) for name, one in value.items()}
+    if issubclass(cls, list | tuple | set | frozenset):
+        return [_writable(one) for one in value]
+    if dataclasses.is_dataclass(cls):
+        return {field.name: _writable(getattr(value, field.name)) for field in dataclasses.fields(cls)}
+    return value if (foreign := foreign_type(cls)) is None else _writable(foreign.dump(value))

@@ -1,0 +1,34 @@
+"""Gives an exception from an actor the frames in which it was raised there.
+
+Its traceback arrives as text. Error trackers show and group an exception by its frames, so with the gateway's own
+frames, all bugs of one exception class would look like one.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from types import FrameType, TracebackType
+
+FRAMES_MAX = 50
+
+_FRAME = re.compile(r'^  File "([^"\n\0]{1,1000})", line (\d{1,9}), in ([^\n\0]{1,200})$', re.MULTILINE)
+_HEADING = "\nTraceback (most recent call last):\n"
+_CODE = compile("frame = current_frame()", "", "exec")
+
+
+def with_remote_frames(error: BaseException) -> BaseException:
+    """Replace the traceback of `error` by the remote one, if it has one, and return it."""
+    frames = _FRAME.findall(str(getattr(error, "remote_traceback", "")).rpartition(_HEADING)[2])
+    traceback: TracebackType | None = None
+    for file, line, function in reversed(frames[-FRAMES_MAX:]):
+        traceback = TracebackType(traceback, _frame(file, int(line), function), -1, int(line))
+    return error if traceback is None else error.with_traceback(traceback)
+
+
+def _frame(file: str, line: int, function: str) -> FrameType:
+    """Return a finished frame without variables. Frames cannot be constructed, so fixed code runs under these names."""
+    names: dict[str, FrameType] = {}
+    code = _CODE.replace(co_filename=file, co_name=function, co_qualname=function, co_firstlineno=line)
+    exec(code, {"current_frame": sys._getframe}, names)
+    return names.pop("frame")
