@@ -1,4 +1,5 @@
 # Prometheus alerting rules for ringcast. Add this file to `rule_files`; docs/operations/metrics.md describes the metrics.
+# `keep_firing_for` needs Prometheus 2.42.
 groups:
   - name: ringcast
     rules:
@@ -36,6 +37,76 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.node }} does not reach a majority of the members. Check the network.
+
+      - alert: RingcastNodeDown
+        # Only targets that have served ringcast's metrics, whatever their job is called.
+        expr: up == 0 and on (job, instance) last_over_time(ringcast_ready[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The node at {{ $labels.instance }} does not answer. Check its process and its log.
+
+      - alert: RingcastStoreFailing
+        expr: ringcast_findings{rule="store"} > 0
+        for: 30s
+        keep_firing_for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.node }} cannot load or save state. `ringcast status` shows the store's error.
+
+      - alert: RingcastActorKeepsFailing
+        expr: ringcast_findings{rule="failing"} > 0
+        for: 30s
+        keep_firing_for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: An actor on node {{ $labels.node }} keeps failing. `ringcast status` names it and its error.
+
+      - alert: RingcastActorOverloaded
+        # 50 messages, or 2 s of work, wait for one actor.
+        expr: ringcast_findings{rule="queue"} > 0
+        for: 1m
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Messages pile up for an actor on node {{ $labels.node }}. `ringcast status` names it.
+
+      - alert: RingcastActorWithoutNode
+        expr: ringcast_actors_without_node > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: No member can run a spawned actor. `ringcast status` says what it needs.
+
+      - alert: RingcastLoopBlocked
+        expr: ringcast_event_loop_stall_seconds_max > 5
+        labels: {severity: critical}
+        annotations:
+          summary: No actor ran on node {{ $labels.node }} for over 5 s. Its log names the line that blocked.
+
+      - alert: RingcastLoopStalls
+        # The metric covers a minute, so one short stall is not enough.
+        expr: ringcast_event_loop_stall_seconds_max > 1
+        for: 90s
+        labels: {severity: warning}
+        annotations:
+          summary: The event loop of node {{ $labels.node }} is blocked again and again. Its log names the line.
+
+      - alert: RingcastFailedItems
+        expr: sum by (job, queue) (ringcast_queue_items{state="failed"}) > 0
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.queue }} has items with no tries left. `ringcast queue failed` lists them.
+
+      - alert: RingcastGatewayErrors
+        expr: >-
+          sum by (job) (rate(ringcast_gateway_responses_total{status=~"5.."}[5m]))
+          / sum by (job) (rate(ringcast_gateway_responses_total[5m])) > 0.05
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Over 5 % of the HTTP gateway's responses are server errors. Its log has the tracebacks.
 
       - alert: RingcastDeadLetters
         expr: increase(ringcast_dead_letters_total[5m]) > 0

@@ -1,4 +1,5 @@
-# Three nodes that host the actors of the module `shop`. Create shop.secret and .env first: see docs/operations/deploy.md.
+# Three nodes that host the actors of the module `shop`, and a gateway that serves them over HTTP.
+# Create shop.secret and .env first: see docs/operations/deploy.md.
 name: shop
 
 services:
@@ -27,6 +28,28 @@ services:
       start_period: 60s
     # Twice NodeConfig.drain_timeout.
     stop_grace_period: 60s
+    init: true
+    restart: unless-stopped
+
+  # Started only with `--profile gateway`: it needs exposed handlers, and a function that identifies users.
+  gateway:
+    profiles: [gateway]
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
+    command: [gateway, shop, --dns, "shop:7400", --http, "0.0.0.0:8000", --authenticate, "shop:user_of"]
+    ports: ["127.0.0.1:8000:8000"]
+    environment:
+      RINGCAST_CLUSTER: shop
+      RINGCAST_BOOTSTRAP: join
+      RINGCAST_SECRET_FILE: /run/secrets/cluster
+    secrets: [cluster]
+    healthcheck:
+      test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8000/readyz')"]
+      interval: 5s
+      start_period: 60s
+    # Calls in progress get 30 s.
+    stop_grace_period: 45s
     init: true
     restart: unless-stopped
 

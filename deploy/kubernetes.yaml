@@ -67,6 +67,7 @@ spec:
             - {name: RINGCAST_EXPECT, value: "3"}
             - {name: RINGCAST_DATA_DIR, value: /var/lib/ringcast/node}
             - {name: RINGCAST_SECRET_FILE, value: /etc/ringcast/secret}
+            # If this address is IPv6, the node listens on IPv6 too.
             - name: RINGCAST_ADVERTISE
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}

@@ -9,4 +9,4 @@ scrape_configs:
   - job_name: ringcast
     # One target per replica. A static target would reach a different replica each time.
     dns_sd_configs:
-      - {names: [shop], type: A, port: 7480, refresh_interval: 10s}
+      - {names: [shop, gateway], type: A, port: 7480, refresh_interval: 10s}

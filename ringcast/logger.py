@@ -4,6 +4,7 @@ Importing structlog takes about 0.1 s, so its import and configuration are defer
 starting node calls `load` while it waits to discover peers.
 
 Events go through the application's structlog configuration if there is one, and otherwise through ringcast's own.
+Errors also go to the `logging` module, unless structlog sends them there.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from functools import partial
 from threading import Lock
 from typing import Any, NamedTuple, Self
 
-__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "set_default_config"]
+__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "set_default_config", "set_relay"]
 
 _waiting: list[Callable[[], None]] = []
 _default_config: Callable[[], dict[str, Any]] | None = None
+_relay: Callable[[Any, str, str, str, dict[str, Any]], bool] | None = None
 _configuring = Lock()
 """Keeps one thread from logging while another is configuring structlog."""
 
@@ -37,10 +39,12 @@ class LoggedWarning(NamedTuple):
     actor: str | None
     why: str
     times: int
+    kind: str = ""
+    """The handler and the exception's class. Events that differ in these are not equal."""
 
 
-_warnings: dict[tuple[object, str, str | None], LoggedWarning] = {}
-"""By node, event and actor, oldest first. They are kept here because the application may configure structlog."""
+_warnings: dict[tuple[object, str, str | None, str], LoggedWarning] = {}
+"""By node, event, actor and kind, oldest first. They are kept here because the application may configure structlog."""
 
 
 class Logger:
@@ -77,20 +81,32 @@ class Logger:
             if isinstance(output, (structlog.PrintLogger, structlog.WriteLogger, structlog.BytesLogger)):
                 bound._logger = _BestEffort(output)
             self._bound, self._follows_application = bound, is_configured
-        if name in _KEPT_LEVELS and "trace" not in self._values:  # not what the application logs by `context.log`
-            return partial(self._keep, name)
-        return getattr(self._bound, name)
+        return partial(self._log, name) if name in _KEPT_LEVELS else getattr(self._bound, name)
 
-    def _keep(self, method: str, /, event: str, *args: Any, **fields: Any) -> Any:
-        """Log an event, and keep its text for reports."""
+    def _log(self, method: str, /, event: Any = None, *args: Any, **fields: Any) -> Any:
+        """Log an event of level warning or above."""
         values = {**self._values, **fields}
-        actor = str(values["actor"])[:1000] if values.get("actor") else None
-        earlier = _warnings.pop(key := (values.get("node"), event, actor), None)
-        times = 1 if earlier is None else earlier.times + 1
-        _warnings[key] = LoggedWarning(time.time(), _KEPT_LEVELS[method], event, actor, _cause(values)[:1000], times)
-        for oldest in list(_warnings)[:-WARNINGS_KEPT]:
-            _warnings.pop(oldest, None)
+        if "trace" not in self._values:  # not what the application logs by `context.log`
+            _keep(method, event, values)
+        if method != "warning" and _relay is not None:
+            with contextlib.suppress(Exception):  # a failing handler or `__str__` must not fail the node
+                text = str(event % args if args else event)
+                if _relay(getattr(self._bound, "_logger", None), self._name, method, text, values):
+                    return None
         return getattr(self._bound, method)(event, *args, **fields)
+
+
+def _keep(method: str, event: str, values: dict[str, Any]) -> None:
+    """Keep the text of an event for reports."""
+    actor = str(values["actor"])[:1000] if values.get("actor") else None
+    error, handler, why = values.get("exc_info"), values.get("handler"), _cause(values)
+    kind = f"{handler or ''} {type(error).__name__ if isinstance(error, BaseException) else ''}".strip()
+    earlier = _warnings.pop(key := (values.get("node"), event, actor, kind), None)
+    times = 1 if earlier is None else earlier.times + 1
+    why = f"{handler}: {why}" if handler else why
+    _warnings[key] = LoggedWarning(time.time(), _KEPT_LEVELS[method], event, actor, why[:1000], times, kind)
+    for oldest in list(_warnings)[:-WARNINGS_KEPT]:
+        _warnings.pop(oldest, None)
 
 
 class _BestEffort:
@@ -113,6 +129,12 @@ def set_default_config(config: Callable[[], dict[str, Any]]) -> None:
     """Set the function that returns ringcast's own configuration, as arguments of `structlog.configure`."""
     global _default_config
     _default_config = config
+
+
+def set_relay(relay: Callable[[Any, str, str, str, dict[str, Any]], bool]) -> None:
+    """Have errors passed to ``relay(output, logger's name, method, event, fields)``. True stops the event there."""
+    global _relay
+    _relay = relay
 
 
 def _cause(values: dict[str, Any]) -> str:

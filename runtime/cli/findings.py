@@ -41,6 +41,7 @@ KNOWN = frozenset(
         "AUDIT_LOG",
         "BOOTSTRAP",
         "CLUSTER",
+        "CONFIG",
         "DATA_DIR",
         "DISCOVERY",
         "EXPECT",

@@ -6,6 +6,7 @@ import asyncio
 import socket
 import sys
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -18,19 +19,20 @@ from ...discovery.address import is_loopback, join_address, split_address
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.source import Seeds, Source
 from ..clients.client import Client
-from ..config import NodeConfig
 from ..http.gateway.hooks import LOOPBACK_ONLY, MAX_BODY
-from ..http.ports import listen
-from ..http.settings import parse_address
+from ..http.ports import listen, reachable_host
+from ..http.settings import parse_address, read_token
 from ..logs.setup import set_up_logs
 from ..node import http_gateway
+from ..node.config_variable import config_from_environment
+from ..node.http_port import vitals_of
 from ..node.node import Node
 from ..run import run
-from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates, checked_address, print_json
-from .up import _end_of, import_modules, on_stop
+from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates, checked_address, print_json
+from .up import _end_of, import_modules, imported, on_stop
 
 if TYPE_CHECKING:
-    from ..http.gateway.app import GatewayApp
+    from ..http.gateway.standalone import GatewayServer, Scrape
 
 KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
 
@@ -49,6 +51,14 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
     "--error", "errors", metavar="MODULE:CLASS=STATUS", multiple=True, help="Answer this exception with this status."
 )
 @click.option("--max-body", type=click.IntRange(min=1), default=MAX_BODY, show_default=True, help="Bytes per request.")
+@click.option("--root-path", metavar="/PREFIX", default="", help="The path under which a proxy serves the gateway.")
+@click.option(
+    "--http-token",
+    metavar="FILE",
+    envvar="RINGCAST_HTTP_TOKEN_FILE",
+    show_envvar=True,
+    help="File with the bearer token for /metrics. Without one, only the loopback may read them.",
+)
 @click.option("--credential", metavar="FILE", help="Connect as a client with this credential, instead of joining.")
 @click.option(
     "--seed",
@@ -63,6 +73,7 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
 @click.option("--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, help="Name of the cluster.")
 @click.option("--listen", metavar="HOST:PORT", help="The member's own address, as for `ringcast up`.")
 @click.option("--advertise", metavar="HOST:PORT", help="Address at which other nodes reach this member.")
+@CONFIG
 @SECRET
 @TLS_CA
 @TLS_CERT
@@ -76,6 +87,8 @@ def gateway(
     keys: Sequence[str],
     errors: Sequence[str],
     max_body: int,
+    root_path: str,
+    http_token: str | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -92,8 +105,8 @@ def gateway(
                 f"--http {http} is not on the loopback: give --authenticate MODULE:FUNCTION, or --authenticate none "
                 f"to serve everyone"
             )
-        caller = _caller(connection)
         classes = [cls for module in modules for cls in _classes(module)]
+        caller = _caller(connection)
         app = http_gateway.gateway(
             caller,
             classes,
@@ -103,11 +116,15 @@ def gateway(
             errors=dict(map(_error_status, errors)),
             max_body=max_body,
         )
+        from ..http.gateway.standalone import GatewayServer
+
+        server = GatewayServer(app, _scraper(app.backend, caller), read_token(http_token), f"/{root_path.strip('/')}")
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     try:
-        with listen(host, port) as listener:
-            run(_serve(app, caller, listener, as_json))
+        advertised = caller._options.advertise if isinstance(caller, Node) else None
+        with listen(reachable_host(host, advertised), port) as listener:
+            run(_serve(server, caller, listener, as_json))
     except RingcastError as error:
         raise click.ClickException(str(error)) from None
 
@@ -119,34 +136,44 @@ def _caller(options: dict[str, Any]) -> Node | Client:
     if options["credential"] is not None:
         if not sources:
             raise ConfigError("--credential needs the address of a node: give --seed HOST:PORT or --dns NAME:PORT")
+        if options["config"]:
+            raise ConfigError("with --credential the gateway is a client: give --config to the nodes that it calls")
         return Client(sources, credential=options["credential"], cluster=options["cluster"])
     return Node(
         hosts=[],
-        config=NodeConfig(task_slots=0),
+        config=config_from_environment(*options["config"], "task_slots=0"),
         discovery=sources or None,
         tls=certificates(options["tls_ca"], options["tls_cert"], options["tls_key"]),
         **{name: options[name] for name in ("cluster", "listen", "advertise", "secret")},
     )
 
 
-def _imported(path: str) -> Any:
-    module, _, name = path.partition(":")
-    if not (module and name):
-        raise ConfigError(f"{path!r} is not of the form module:name")
-    import_modules([module])
-    if (found := getattr(sys.modules[module], name, None)) is None:
-        raise ConfigError(f"module {module} has no {name!r}")
-    return found
+def _scraper(backend: object, caller: Node | Client) -> Scrape:
+    from ..http.application_metrics import application_families
+    from ..http.exposition import process_series, render
+    from ..http.gateway.client_backend import ClientBackend
+    from ..http.scraper import Scraper
+    from ..http.series import response_series
+
+    if isinstance(caller, Node):
+        return Scraper(partial(vitals_of, caller)).scrape
+    assert isinstance(backend, ClientBackend)
+
+    async def scrape(accept: str) -> tuple[bytes, str]:
+        own = [*response_series(backend.responses), *process_series()]
+        return render({caller.name: own}, accept, {caller.name: await asyncio.to_thread(application_families)})
+
+    return scrape
 
 
 def _hook(path: str) -> Any:
-    return None if path.lower() == "none" else _imported(path)
+    return None if path.lower() == "none" else imported(path)
 
 
 def _classes(given: str) -> list[type[Actor]]:
     """Return the named class, or the keyed actor classes that a module has from itself and its submodules."""
     if ":" in given:
-        return [_imported(given)]
+        return [imported(given)]
     import_modules([given])
     classes = [one for one in vars(sys.modules[given]).values() if isinstance(one, type) and issubclass(one, Actor)]
     return [cls for cls in classes if f"{cls.__module__}.".startswith(f"{given}.") and not actor_type(cls).required]
@@ -164,35 +191,33 @@ def _error_status(given: str) -> tuple[type[Exception], int]:
     path, _, status = given.partition("=")
     if not status.isdecimal():
         raise ConfigError(f"--error {given}: give an exception and a status, such as shop:OutOfStock=409")
-    return _imported(path), int(status)
+    return imported(path), int(status)
 
 
-async def _serve(app: GatewayApp, caller: Node | Client, listener: socket.socket, as_json: bool) -> None:
-    from ..http.gateway.standalone import GatewayServer
+async def _serve(server: GatewayServer, caller: Node | Client, listener: socket.socket, as_json: bool) -> None:
+    """Serve from before the caller has started, so that probes are answered while it waits for its cluster."""
+    serving = asyncio.create_task(server.serve([listener]))
+    running = asyncio.create_task(_run(caller, listener, as_json))
+    running.add_done_callback(lambda _: server.stop())
+    on_stop(server.stop)
+    try:
+        await serving
+        if running.done():
+            running.result()
+            if isinstance(caller, Node) and not caller.was_drained:
+                raise click.ClickException("the node has stopped by itself; the log says why")
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+        await caller.__aexit__(None, None, None)
 
-    server = GatewayServer(app, lambda: caller.ready if isinstance(caller, Node) else caller.node is not None)
-    starting = asyncio.create_task(caller.start())
 
-    def stop() -> None:
-        starting.cancel()
-        server.stop()
-
-    on_stop(stop)
-    await asyncio.wait([starting])
-    if starting.cancelled():
-        return
-    starting.result()
+async def _run(caller: Node | Client, listener: socket.socket, as_json: bool) -> None:
+    """Start the caller, and return if it ends by itself."""
+    await caller.start()
     url = f"http://{join_address(*listener.getsockname()[:2])}"
     if as_json:
         print_json({"event": "ready", "url": url})
     else:
         click.echo(f"the gateway is ready at {url}; {url}/docs lists its routes")
-    ending = asyncio.create_task(_end_of(caller) if isinstance(caller, Node) else asyncio.Event().wait())
-    ending.add_done_callback(lambda _: server.stop())
-    try:
-        await server.serve([listener])
-        if ending.done() and isinstance(caller, Node) and not caller.was_drained:
-            raise click.ClickException("the node has stopped by itself; the log says why")
-    finally:
-        ending.cancel()
-        await caller.__aexit__(None, None, None)
+    await (_end_of(caller) if isinstance(caller, Node) else asyncio.Event().wait())

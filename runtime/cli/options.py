@@ -189,4 +189,10 @@ TIMEOUT: Option = click.option(
     show_default=True,
     help="Seconds to wait for each node's reply.",
 )
+CONFIG: Option = click.option(
+    "--config",
+    metavar="NAME=VALUE",
+    multiple=True,
+    help="Set a field of NodeConfig, such as drain_timeout=60. May be repeated, and adds to RINGCAST_CONFIG.",
+)
 AS_JSON: Option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")

@@ -18,9 +18,11 @@ import socket
 import sys
 import traceback
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from typing import Any
 
 import click
+from click.core import ParameterSource
 
 import ringcast
 from ringcast.errors import ConfigError, RingcastError
@@ -35,9 +37,10 @@ from ...security.redaction import shown_address
 from ...security.secret import take_secret
 from ...security.secret_passing import secret_file
 from ..logs.setup import set_up_logs
+from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
 from ..run import run
-from .options import SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
+from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
 from .systemd import Systemd
 from .workers import READY, Workers
 
@@ -74,6 +77,8 @@ class Up:
     supervise: tuple[str, ...] = ()
     http: str | None = None
     http_token: str | None = None
+    config: tuple[str, ...] = ()
+    application: str | None = None
 
     def node(self) -> Node:
         """Create the node. Options that were not given default to the environment.
@@ -92,7 +97,60 @@ class Up:
             labels={name: value for name, _, value in pairs} if pairs else None,
             http=self.http,
             http_token=self.http_token,
+            config=config_from_environment(*self.config),
         )
+
+    def application_node(self) -> Node:
+        """Import the node of ``--node``. It reads the options that its code leaves open from the environment.
+
+        Raises:
+            ConfigError: If there is no such node, or its code contradicts an option.
+        """
+        assert self.application is not None
+        with _variables(self._variables()):
+            found = imported(self.application)
+            if callable(found) and not isinstance(found, Node):
+                found = found()
+        if not isinstance(found, Node):
+            what = "it takes a Node, or a plain function that returns one"
+            raise ConfigError(f"--node {self.application} is a {type(found).__name__}: {what}")
+        for option in self._overruled(found):
+            raise ConfigError(f"{option} has no effect: the code of {self.application} sets it. Remove one of the two")
+        return found
+
+    def _variables(self) -> dict[str, str | None]:
+        if self.seeds and self.dns:
+            raise ConfigError("with --node, give either --seed or --dns")
+        discovery = f"seeds:{','.join(self.seeds)}" if self.seeds else f"dns:{self.dns}" if self.dns else None
+        return {
+            "RINGCAST_CLUSTER": self.cluster,
+            "RINGCAST_LISTEN": self.listen,
+            "RINGCAST_ADVERTISE": self.advertise,
+            "RINGCAST_DISCOVERY": "none" if self.alone else discovery,
+            "RINGCAST_SECRET_FILE": self.secret,
+            "RINGCAST_TLS_CA": self.tls_ca,
+            "RINGCAST_TLS_CERT": self.tls_cert,
+            "RINGCAST_TLS_KEY": self.tls_key,
+            "RINGCAST_LABELS": ",".join(self.labels) or None,
+            "RINGCAST_HTTP": self.http,
+            "RINGCAST_HTTP_TOKEN_FILE": self.http_token,
+            VARIABLE: ",".join([os.environ.get(VARIABLE, ""), *self.config]) if self.config else None,
+        }
+
+    def _overruled(self, node: Node) -> list[str]:
+        """Return the options that were given, and that the code of the application's node sets otherwise."""
+        options, labels = node._options, (label.partition("=") for label in self.labels)
+        differs = {
+            "--cluster": self.cluster not in (None, options.cluster),
+            "--listen": self.listen not in (None, options.listen),
+            "--no-discovery": self.alone and bool(options.discovery),
+            "--seed or --dns": bool(self.seeds or self.dns) and not options.discovery,
+            "--label": any(options.labels.get(name) != value for name, _, value in labels),
+            "--advertise": self.advertise is not None and self.advertise.split(":")[0] not in (options.advertise or ""),
+            "--http": self.http is not None and (node._http is None or node._http.given != self.http),
+            "--config": bool(self.config) and node._config != config_from_environment(*self.config),
+        }
+        return [name for name, is_overruled in differs.items() if is_overruled]
 
     def _discovery(self) -> list[Source] | None:
         sources: list[Source] = []
@@ -116,11 +174,13 @@ class Up:
             "--dns": self.dns,
             "--http": self.http,
             "--http-token": self.http_token,
+            "--node": self.application,
         }
         options = [f"{name}={value}" for name, value in given.items() if value is not None]
         options += [f"--seed={seed}" for seed in self.seeds]
         options += [f"--label={label}" for label in self.labels]
         options += [f"--supervise={supervisor}" for supervisor in self.supervise]
+        options += [f"--config={setting}" for setting in self.config]
         options += ["--alone"] * self.alone + ["--json"] * self.as_json
         return [*options, "--", *self.modules]
 
@@ -159,6 +219,14 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
 
 @click.command()
 @click.argument("modules", metavar="[MODULE]...", nargs=-1)
+@click.option(
+    "--node",
+    "application",
+    metavar="MODULE:NAME",
+    help="Run this Node of your application, or the one that this function returns. Other options set what its "
+    "code leaves open.",
+)
+@CONFIG
 @click.option(
     "--cluster",
     envvar="RINGCAST_CLUSTER",
@@ -226,6 +294,9 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
 
     On SIGTERM or Ctrl-C the node leaves the cluster gracefully. A second signal stops it immediately.
     """
+    if options["application"] is not None:  # that node reads the environment itself, where its code lets it
+        source = click.get_current_context().get_parameter_source
+        options = {name: None if source(name) is ParameterSource.ENVIRONMENT else options[name] for name in options}
     settings = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
     if settings.alone and (settings.seeds or settings.dns):
         raise click.UsageError("--alone disables discovery and cannot be combined with --seed or --dns")
@@ -234,7 +305,7 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
         if workers is not None:
             sys.exit(_supervise(settings, workers))
         stdin = _take_lifeline() if lifeline else None
-        node = settings.node()
+        node = _node(settings)
         import_modules(settings.modules)
         supervisors = [_import_supervisor(given) for given in settings.supervise]
     except ConfigError as error:
@@ -247,15 +318,48 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
         raise click.ClickException("the node has stopped by itself; the log says why")
 
 
+def _node(settings: Up) -> Node:
+    _look_here_first()  # also for --config root=MODULE:NAME
+    return settings.node() if settings.application is None else settings.application_node()
+
+
+@contextlib.contextmanager
+def _variables(values: dict[str, str | None]) -> Generator[None]:
+    """Set environment variables for a while. If they stayed, the application's subprocesses would inherit them."""
+    given = {name: value for name, value in values.items() if value is not None}
+    before = {name: os.environ[name] for name in given if name in os.environ}
+    os.environ.update(given)
+    try:
+        yield
+    finally:
+        for name in given:
+            os.environ.pop(name, None)
+        os.environ.update(before)
+
+
+def _look_here_first() -> None:
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+
+
+def imported(path: str) -> Any:
+    """Return the object that ``module:name`` names, or raise `ConfigError`."""
+    module, _, name = path.partition(":")
+    if not (module and name):
+        raise ConfigError(f"{path!r} is not of the form module:name")
+    import_modules([module])
+    if (found := getattr(sys.modules[module], name, None)) is None:
+        raise ConfigError(f"module {module} has no {name!r}")
+    return found
+
+
 def import_modules(names: Sequence[str]) -> None:
     """Import the modules with the actor classes, from the current directory first.
 
     Raises:
         ClickException: Naming the module, and why it cannot be imported.
     """
-    here = os.getcwd()
-    if here not in sys.path:
-        sys.path.insert(0, here)
+    _look_here_first()
     for name in names:
         try:
             importlib.import_module(name)
@@ -300,7 +404,8 @@ def _supervise(settings: Up, count: int) -> int:
                 f"--listen {settings.listen} names {len(ports)} port(s) for {count} workers: "
                 "each needs its own; give HOST:0 or HOST:FIRST-LAST"
             )
-    settings.node()  # report invalid options once, rather than in each worker
+    if settings.application is None:
+        _node(settings)  # report invalid options once, rather than in each worker
     # -P keeps the current directory off sys.path until ringcast itself is imported.
     command = [sys.executable, "-P", "-m", "ringcast", "up", "--lifeline", *settings.arguments()]
     secret = take_secret()

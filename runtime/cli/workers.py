@@ -18,6 +18,7 @@ import signal
 import socket
 from collections.abc import Mapping, Sequence
 
+from ringcast.delays import delays
 from ringcast.logger import get_logger
 
 from .systemd import Systemd
@@ -67,7 +68,7 @@ class Workers:
             _terminate(process)
 
     async def _supervise(self) -> None:
-        delay = FIRST_DELAY
+        pauses = delays(FIRST_DELAY, LAST_DELAY)
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
             begun = loop.time()
@@ -81,12 +82,12 @@ class Workers:
                 self._stop()
                 return
             if was_ready and loop.time() - begun > STEADY:
-                delay = FIRST_DELAY
+                pauses = delays(FIRST_DELAY, LAST_DELAY)
+            delay = next(pauses)
             self._log.error("a worker has ended and is started again", pid=pid, exit_code=code, after_s=delay)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await self._stopping.wait()
-            delay = min(2 * delay, LAST_DELAY)
 
     async def _run_one(self) -> tuple[int, bool, int]:
         """Run one worker until it exits; return its exit code, whether it became ready, and its pid."""

@@ -10,6 +10,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from ..reports.shapes import BUCKETS
+from .application_metrics import Family, merged
 from .series import Series
 
 METRICS = {
@@ -31,6 +32,7 @@ METRICS = {
     "actors": "Active actors.",
     "turns_total": "Messages handled.",
     "handler_loop_seconds_total": "Time that handlers spent on the event loop, without their waits. Sampled.",
+    "handler_errors_total": "Turns whose handler raised an exception, also one that its caller expects.",
     "actor_failures_total": "Failures of actors.",
     "actor_restarts_total": "Restarts of actors, by reason.",
     "actors_without_node": "Spawned actors that no member can run.",
@@ -39,6 +41,15 @@ METRICS = {
     "store_save_duration_seconds": "Duration of saves of durable state. Sampled.",
     "store_errors_total": "Store operations that failed.",
     "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
+    "findings": "What `ringcast status` reports about this node and its actors, by rule.",
+    "queue_items": "Items of the work queues that this node owns, by queue and state.",
+    "tasks": "Tasks that wait or run, by function and state.",
+    "topic_subscribers": "Subscribers of topics.",
+    "topic_events_unread": "Events that subscribers have not read yet.",
+    "topic_events_missed": "Events that present subscribers have missed, because they fell too far behind.",
+    "locks_held": "Locks and places of semaphores that are held.",
+    "lock_waiters": "Callers that wait for a lock or a semaphore.",
+    "gateway_responses_total": "Responses of the HTTP gateway, by status. An event stream counts as 200.",
     "scrape_missing": "Workers on this port that gave no fresh report for this scrape.",
 }
 """The help text of each metric, by its name without the prefix. The name's ending determines the type."""
@@ -56,17 +67,19 @@ def process_series() -> list[Series]:
     return [{"name": sample.name, "labels": {}, "values": [float(sample.value)]} for sample in samples]
 
 
-def render(nodes: Mapping[str, list[Series]], accept: str) -> tuple[bytes, str]:
-    """Return the series of each node in the format that the ``Accept`` header asks for, and its content type."""
+def render(
+    nodes: Mapping[str, list[Series]], accept: str, application: Mapping[str, list[Family]] | None = None
+) -> tuple[bytes, str]:
+    """Return the metrics of each node in the format that the ``Accept`` header asks for, and its content type."""
     registry = CollectorRegistry()
-    registry.register(_Scraped(nodes))
+    registry.register(_Scraped(nodes, application or {}))
     encode, content_type = choose_encoder(accept)
     return encode(registry), content_type
 
 
 class _Scraped(Collector):
-    def __init__(self, nodes: Mapping[str, list[Series]]) -> None:
-        self._nodes = nodes
+    def __init__(self, nodes: Mapping[str, list[Series]], application: Mapping[str, list[Family]]) -> None:
+        self._nodes, self._application = nodes, application
 
     def collect(self) -> Iterable[Metric]:
         metrics = {name: Metric(name.removesuffix("_total"), text, _type(name)) for name, text in _HELP.items()}
@@ -74,7 +87,8 @@ class _Scraped(Collector):
             for one in found:
                 if one["name"] in metrics:  # a worker of a later version may know more
                     _add(metrics[one["name"]], one["name"], {**one["labels"], "node": node}, one["values"])
-        return metrics.values()
+        own = {metric.name for metric in metrics.values()}  # the default registry has the process's metrics too
+        return [*metrics.values(), *(metric for metric in merged(self._application) if metric.name not in own)]
 
 
 def _type(name: str) -> str:

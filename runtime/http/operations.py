@@ -6,14 +6,16 @@ import math
 from collections.abc import Callable
 
 from starlette.applications import Starlette
+from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from .access import Access
 from .bridge import LoopBridge
 from .dashboard import dashboard_routes
-from .exposition import render
+from .mounts import own_path
 from .scraper import Scraper
 from .vitals import Vitals
 
@@ -44,8 +46,20 @@ def operations_app(
         nonlocal scraper
         if scraper.reports is not vitals().reports:  # the node was started again
             scraper = Scraper(vitals, port_identity)
-        body, content_type = render(await scraper.scrape(), request.headers.get("accept", ""))
+        body, content_type = await scraper.scrape(request.headers.get("accept", ""))
         return Response(body, headers={"Content-Type": content_type})
 
     dashboard = dashboard_routes(LoopBridge(vitals), access, stream_seconds)
-    return Starlette(routes=[Route("/livez", livez), Route("/readyz", readyz), Route("/metrics", metrics), *dashboard])
+    routes = [Route("/livez", livez), Route("/readyz", readyz), Route("/metrics", metrics), *dashboard]
+    return Starlette(routes=routes, middleware=[Middleware(_with_whole_path)])
+
+
+def _with_whole_path(app: ASGIApp, /) -> ASGIApp:
+    """Put back the prefix that a proxy has stripped from the path; see `own_path`."""
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http":
+            scope = {**scope, "path": scope.get("root_path", "").rstrip("/") + own_path(scope)}
+        await app(scope, receive, send)
+
+    return serve

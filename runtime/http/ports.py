@@ -34,6 +34,11 @@ def is_worker() -> bool:
     )
 
 
+def reachable_host(host: str, advertised: str | None) -> str:
+    """Return the host to listen on. ``0.0.0.0`` also covers IPv6 if the node advertises such an address."""
+    return "::" if host == "0.0.0.0" and (advertised or "").startswith("[") else host
+
+
 def listen(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
     """Return a listening socket. Other processes of this user may open a shared port too.
 

@@ -6,22 +6,28 @@ Each node computes its own series, so they do not depend on which worker receive
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
 from functools import partial
-from typing import cast
+from typing import Any, TypeVar, cast
 
 from ringcast.version import __version__
 
 from ..reports.errors import NoAnswerError
+from ..reports.rates import Load
 from ..reports.shapes import Report
 from ..reports.validation import validator
-from .bridge import on_loop
-from .exposition import process_series
+from .application_metrics import Family, application_families
+from .bridge import BLOCKED, on_loop
+from .exposition import process_series, render
 from .ports import FEATURE
-from .series import ClassSeries, Series, node_series, series
+from .series import ClassSeries, Series, finding_series, node_series, response_series, series, usage_series
+from .server import THREAD
 from .vitals import Vitals
 
-VERB = "metrics"
+T = TypeVar("T")
+
+VERB, APPLICATION_VERB = "metrics", "application metrics"
 WORKER_TIMEOUT = 0.5
 
 
@@ -37,45 +43,63 @@ class Scraper:
         self._latest: list[Series] = []
         if port_identity is not None:
             vitals().calls.verbs[VERB] = self._own
+            vitals().calls.verbs[APPLICATION_VERB] = _application
 
-    async def scrape(self) -> dict[str, list[Series]]:
-        """Return the series by node id. If the loop is blocked, return this node's last ones and its present health."""
+    async def scrape(self, accept: str) -> tuple[bytes, str]:
+        """Return the metrics and their content type. A blocked node repeats its last ones, with its present health."""
         vitals = self._vitals()
         members = list(self.reports.host.kinds.members.values())
         others = [
             one.id for one in members if one.id != vitals.id and one.features.get(FEATURE, "") == self._port_identity
         ]
         try:
-            found = await on_loop(vitals, partial(self._gather, vitals, others))
+            found, application = await on_loop(vitals, partial(self._gather, vitals, others))
             missing = 1 + len(others) - len(found)
         except NoAnswerError:
-            found, missing = {vitals.id: self._latest + self._health()}, 1 + len(others)
-        return {node: [*own, series("scrape_missing", missing)] for node, own in found.items()}
+            found, application, missing = {vitals.id: self._latest + self._health()}, {}, 1 + len(others)
+        found = {node: [*own, series("scrape_missing", missing)] for node, own in found.items()}
+        return render(found, accept, {**application, vitals.id: await _application()})
 
-    async def _gather(self, vitals: Vitals, others: list[str]) -> dict[str, list[Series]]:
-        answers = await asyncio.gather(self._own(), *(_of_worker(vitals, node) for node in others))
-        return {node: answer for node, answer in zip([vitals.id, *others], answers, strict=True) if answer}
+    async def _gather(
+        self, vitals: Vitals, others: list[str]
+    ) -> tuple[dict[str, list[Series]], dict[str, list[Family]]]:
+        answers, application = await asyncio.gather(
+            asyncio.gather(self._own(), *(_of_worker(vitals, node, VERB, list[Series]) for node in others)),
+            asyncio.gather(*(_of_worker(vitals, node, APPLICATION_VERB, list[Family]) for node in others)),
+        )
+        found = {node: answer for node, answer in zip([vitals.id, *others], answers, strict=True) if answer}
+        return found, dict(zip(others, application, strict=True))
 
     async def _own(self) -> list[Series]:
         report = await self.reports.report()
         if self._report is None or report["clock"] > self._report["clock"]:
-            self._report = report
-            self._latest = [*node_series(report), *self._classes.update(report["classes"]), *process_series()]
+            load, self._report = Load(self._report or report, report), report
+            self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
+            self._latest += self._classes.update(report["classes"])
         return self._latest + self._health()
 
     def _health(self) -> list[Series]:
         """Return the series that need no report. Thread-safe."""
+        stall = self._vitals().stall()
         return [
+            series("findings", stall is not None and stall[0] >= BLOCKED, rule="blocked"),
+            *response_series(self.reports.responses),
             series("node_info", 1, version=__version__, cluster=self.reports.node.cluster),
             series("ready", not self._vitals().not_ready),
             series("event_loop_stall_seconds_max", self.reports.longest_stall()),
         ]
 
 
-async def _of_worker(vitals: Vitals, node: str) -> list[Series]:
+async def _application() -> list[Family]:
+    if threading.current_thread().name == THREAD:  # no actor runs here
+        return application_families()
+    return await asyncio.to_thread(application_families)
+
+
+async def _of_worker(vitals: Vitals, node: str, verb: str, shape: type[list[T]]) -> list[T]:
     try:
         async with asyncio.timeout(WORKER_TIMEOUT):
-            answer = await vitals.calls.call(node, VERB, seconds=WORKER_TIMEOUT)
+            answer = await vitals.calls.call(node, verb, seconds=WORKER_TIMEOUT)
     except Exception:  # whatever the other node raised, it counts as missing
         return []
-    return cast("list[Series]", answer) if validator(list[Series])(answer) else []
+    return cast("list[T]", answer) if validator(cast(Any, shape))(answer) else []

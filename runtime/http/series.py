@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from typing import TypedDict
 
+from ..reports.attention import OWN_RULES, of_own_report
+from ..reports.rates import Load
 from ..reports.shapes import ClassReport, Histogram, Report
 
 CLASSES_MAX, METHODS_MAX = 50, 200
 OTHER, BY_VALUE = "other", "by value"
 
 CALL_ERRORS = ("CallTimeout", "Unreachable", "MailboxFull")
+STATUSES = (200, 500, 502, 503, 504)
 """These series start at zero, because ``increase()`` misses the event with which a series first appears."""
 
 Key = tuple[str, ...]
@@ -50,6 +54,36 @@ def node_series(report: Report) -> Iterator[Series]:
         yield series("actor_restarts_total", count, reason=reason)
     for error, count in {**dict.fromkeys(CALL_ERRORS, 0), **report["call_errors"]}.items():
         yield series("call_errors_total", count, error=error)
+
+
+def finding_series(load: Load) -> Iterator[Series]:
+    """Yield the number of findings of each rule, except ``blocked``: a blocked loop makes no report."""
+    found = Counter(one["rule"] for one in of_own_report(load))
+    return (series("findings", found[rule], rule=rule) for rule in OWN_RULES if rule != "blocked")
+
+
+def usage_series(report: Report) -> Iterator[Series]:
+    """Yield the series of tasks and shared objects. Names of topics and locks often hold keys, so they are summed."""
+    usage = report["usage"]
+    for kind, metric, label in (("tasks", "tasks", "function"), ("queues", "queue_items", "queue")):
+        totals: Counter[tuple[str, str]] = Counter()  # long names may be equal once they are clipped
+        for one in usage.get(kind, ()):
+            totals.update({(one["name"], state): count for state, count in one["counts"].items()})
+        yield from (series(metric, count, **{label: name}, state=state) for (name, state), count in totals.items())
+    for metric, kind, count in (
+        ("topic_subscribers", "topics", "subscribers"),
+        ("topic_events_unread", "topics", "buffered"),
+        ("topic_events_missed", "topics", "missed"),
+        ("locks_held", "locks", "held"),
+        ("lock_waiters", "locks", "waiting"),
+    ):
+        yield series(metric, sum(one["counts"].get(count, 0) for one in usage.get(kind, ())))
+
+
+def response_series(responses: Mapping[int, int]) -> Iterator[Series]:
+    """Yield the counts of a gateway's responses. Thread-safe."""
+    for status, count in {**dict.fromkeys(STATUSES, 0), **responses}.items():
+        yield series("gateway_responses_total", count, status=str(status))
 
 
 class ClassSeries:
@@ -115,6 +149,8 @@ def _counters(one: ClassReport) -> Iterator[tuple[str, list[float]]]:
     yield "turns_total", [one["turns"]]
     yield "handler_loop_seconds_total", [one["loop_seconds"]]
     yield "actor_failures_total", [one["failures"]]
+    if "errors" in one:
+        yield "handler_errors_total", [one["errors"]]
     if one["calls"] is not None:
         yield "call_duration_seconds", _flat(one["calls"])
 

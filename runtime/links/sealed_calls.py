@@ -15,6 +15,7 @@ letter and does not fail the actor. Otherwise a client could crash any activatio
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
@@ -29,6 +30,7 @@ from ..activation.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_to_wire
 from .authorization import short_name
 from .calls import unencodable
+from .withheld import WithheldTracebacks
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -38,6 +40,13 @@ PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
 
 CALLERS_KEPT = 1024
 """Maximum number of cached client identities."""
+
+HTTP_SIGNER = "http"
+"""`Identity.signed_by` of a user of the HTTP gateway. Such calls are made by a member, which gets their tracebacks.
+
+A user has no key, so that field of the packed identity may carry a digest of the request. Nodes that do not expect it
+pass it on unchanged.
+"""
 
 
 class Seals:
@@ -57,6 +66,7 @@ class Seals:
         self._cluster = cluster
         self._has_tracebacks = has_tracebacks
         self._callers: dict[bytes, Identity] = {}
+        self._withheld = WithheldTracebacks(node_id)
 
     def seal(self, value: object) -> bytes:
         """Pack a value.
@@ -86,8 +96,15 @@ class Seals:
         """Return an error in wire format."""
         wire = error_to_wire(error, self._node_id, self._codec, has_traceback=self._has_tracebacks)
         if not self._has_tracebacks:
-            wire[2] = f"(node {self._node_id} keeps tracebacks to itself: client_tracebacks=True shows them)"
+            wire[2] = f"(node {self._node_id} keeps tracebacks in its log: client_tracebacks=True sends them)"
         return wire
+
+    def failure(self, error: BaseException, caller: Identity, *, is_told: bool) -> list[Any]:
+        """Return the error of a call in wire format. Its traceback goes to the caller or into this node's log."""
+        is_for_member = caller.signed_by == HTTP_SIGNER
+        if is_told or not (is_for_member or self._has_tracebacks):
+            self._withheld.add(error, caller.name, is_told=is_told)
+        return error_to_wire(error, self._node_id, self._codec) if is_for_member and not is_told else self.error(error)
 
     def caller(self, packed: bytes) -> Identity:
         """Unpack the client identity that a gateway sent.
@@ -150,7 +167,7 @@ def check_exposed(message: Message, key: Any) -> None:
 class SealedReplies(ClientSink):
     """The sink of a call that a gateway makes for a client."""
 
-    __slots__ = ("is_told", "packed", "peer")
+    __slots__ = ("is_told", "packed", "peer", "request")
 
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Wrap the sink that leads to the gateway.
@@ -164,7 +181,11 @@ class SealedReplies(ClientSink):
         self.inner = inner
         self.peer = inner.peer
         self.packed = packed
-        self.caller = seals.caller(packed)
+        self.caller = caller = seals.caller(packed)
+        self.request: bytes | None = None
+        """The digest of an HTTP request, if its validation may give other arguments each time."""
+        if caller.signed_by == HTTP_SIGNER and caller.key:
+            self.caller, self.request = replace(caller, key=b""), caller.key
         self.is_told = is_told
         self.seals = seals
         self.arguments: bytes | None = None
@@ -192,7 +213,7 @@ class SealedReplies(ClientSink):
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply."""
-        self.inner.refuse(number, self.seals.error(error))
+        self.inner.refuse(number, self.seals.failure(error, self.caller, is_told=self.is_told))
 
     def item(self, number: int, value: Any) -> None:
         """Send one item of a stream."""

@@ -1,7 +1,7 @@
 """Ringcast's own log configuration, which applies to its loggers unless the application has configured structlog.
 
 Logs go to stderr at the level of ``RINGCAST_LOG`` (default info) and in the format of ``RINGCAST_LOG_FORMAT`` (default:
-text on a terminal, otherwise JSON). Both formats escape untrusted text (`quoting`).
+text on a terminal, otherwise JSON). Both formats escape untrusted text (`quoting`). Errors also go to `logging`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
-from ringcast.logger import before_first, set_default_config
+from ringcast.logger import before_first, set_default_config, set_relay
 
 from ...discovery.forks import notify_after_fork
 from ...security.variables import variable
@@ -35,6 +35,7 @@ def set_up_logs(*, whole_process: bool = False) -> None:
     Raises:
         ConfigError: If ``RINGCAST_LOG`` or ``RINGCAST_LOG_FORMAT`` is invalid.
     """
+    set_relay(_relay)
     if "structlog" in sys.modules and sys.modules["structlog"].is_configured():
         return
     name = variable("RINGCAST_LOG") or "info"
@@ -56,6 +57,15 @@ def set_up_logs(*, whole_process: bool = False) -> None:
 
     if whole_process:
         before_first(configure)
+
+
+def _relay(output: object, name: str, method: str, event: str, fields: dict[str, Any]) -> bool:
+    """Pass an error to `logging`; return whether printing it to structlog's `output` too would only repeat it."""
+    from .relay import relay
+
+    if isinstance(output, logging.Logger):  # the application's structlog ends in `logging`
+        return False
+    return relay(name, method, event, fields) and output is _STDERR and variable("RINGCAST_LOG_FORMAT") is None
 
 
 def _is_terminal() -> bool:

@@ -10,11 +10,12 @@ other invalid request gets ``{"error": text}``.
     {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
+    {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
     {"what": "dissolve", "node": id}                          discard the view and start over
     {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
 
-``leave`` and ``dissolve`` may name the operator in ``by``, for the audit log.
+A request that changes something may name the operator in ``by``, for the audit log.
 
 A class is named in full (``shop.carts:Cart``) or by its last part if that is unambiguous.
 """
@@ -28,6 +29,7 @@ import platform
 import socket
 import time
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from uuid import UUID
 
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..config import NodeConfig
+    from .restart import Restarts
 
 MAX_REQUEST: Final = 64 * 1024
 MAX_DEPTH: Final = 16
@@ -62,7 +65,13 @@ MAX_KNOCKS: Final = 10
 LIMIT: Final = 5.0
 """The timeout for one request, in seconds."""
 
-STATE_REQUESTS: Final = ("state", "delete state")
+AUDITED: Final = {
+    "state": "state shown",
+    "delete state": "state deleted",
+    "restart": "actor restarted",
+    "restart outcome": None,
+}
+"""The requests about actors and their data, with the event that each leaves in the audit log."""
 
 KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "str": str,
@@ -179,22 +188,38 @@ class Control:
             request = opened(data)
             if request.get("what") in REQUESTS and not _is_limited(who):
                 return framed(dict(await self._reports.answer(request["what"], request)))
-            if request.get("what") in STATE_REQUESTS and not _is_limited(who):
-                return framed(await self._state(request, asker, who))
+            if request.get("what") in AUDITED and not _is_limited(who):
+                return framed(await self._act(request, asker, who))
         except Exception as error:
             return _refusal(error)
         return self._answer(data, asker, who)
 
-    async def _state(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
-        from ..durable.admin import StoredActor
+    async def _act(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
+        def record(**fields: object) -> None:
+            if (event := AUDITED[request["what"]]) is not None:
+                audit(event, node=self._node.id, who=who, address=asker, by=request.get("by"), **fields)
 
-        key = KEY_KINDS[request["kind"]](request["key"])
-        actor = StoredActor(self._host, self._reports.store, self._reports.kind(request["class"]), key)
-        is_deletion = request["what"] == "delete state"
-        answer = await (actor.delete() if is_deletion else actor.show())
-        event = "state deleted" if is_deletion else "state shown"
-        audit(event, node=self._node.id, who=who, address=asker, by=request.get("by"), actor=actor.name)
+        match request["what"]:
+            case "restart":
+                self._restarts.begin(request["actor"], is_forced=bool(request.get("force")))
+                record(actor=request["actor"], force=bool(request.get("force")))
+                return await self._restarts.outcome(request["actor"])
+            case "restart outcome":
+                return await self._restarts.outcome(request["actor"])
+            case _:
+                from ..durable.admin import StoredActor
+
+                key = KEY_KINDS[request["kind"]](request["key"])
+                actor = StoredActor(self._host, self._reports.store, self._reports.kind(request["class"]), key)
+                answer = await (actor.show() if request["what"] == "state" else actor.delete())
+                record(actor=actor.name)
         return answer
+
+    @cached_property
+    def _restarts(self) -> Restarts:
+        from .restart import Restarts
+
+        return Restarts(self._reports)
 
     def _answer(self, data: bytes, asker: str, who: Identity | None = None) -> bytes:
         try:
@@ -207,7 +232,7 @@ class Control:
         match request.get("what"):
             case what if _is_limited(who) and what in (
                 *REQUESTS,
-                *STATE_REQUESTS,
+                *AUDITED,
                 "tasks",
                 "locate",
                 "leave",

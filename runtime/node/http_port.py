@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ...discovery.address import is_loopback
 from ..http.extras import require_extra
-from ..http.ports import FEATURE, is_worker, listen, port_identity, reserved
+from ..http.ports import FEATURE, is_worker, listen, port_identity, reachable_host, reserved
 from ..http.settings import TokenFile, parse_address, read_token
 from ..http.vitals import Vitals
 
@@ -42,6 +42,7 @@ class HttpPort:
 
     def __init__(self, address: str, token_file: TokenFile) -> None:
         """Validate the options, or raise `ConfigError`."""
+        self.given = address
         self._host, self._port = parse_address(address)
         require_extra("http", f"serving HTTP on {address}")
         self._token = read_token(token_file)
@@ -65,7 +66,8 @@ class HttpPort:
         app = operations_app(partial(vitals_of, node), access, port_identity=self.features.get(FEATURE))
         if is_shared := self._port != 0 and is_worker():
             self._reservation.enter_context(reserved(self._host, self._port, node.cluster))
-        self._server = Server(app, listen(self._host, self._port, is_shared=is_shared))
+        host = reachable_host(self._host, node._options.advertise)
+        self._server = Server(app, listen(host, self._port, is_shared=is_shared))
         node._log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
 
     async def close(self) -> None:

@@ -16,6 +16,12 @@ LONG_QUEUE, LONG_WAIT = 50, 2.0
 LONG_STALL = 1.0
 RECENT = 60.0
 
+OWN_RULES = (
+    *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items"),
+    *("failing", "no_node", "queue", "slow_turn"),
+)
+"""The rules that a node can apply to itself."""
+
 
 class Attention(TypedDict):
     """One finding. `rule` names the rule for programs, `what` is the headline, and `detail` the advice."""
@@ -48,6 +54,21 @@ def of_cluster(
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
+
+
+def of_own_report(load: Load) -> list[Attention]:
+    """Apply the rules that need only one node's report. A node that is leaving counts as not ready."""
+    report = load.report
+    member: MemberRow = {
+        "id": report["id"],
+        "incarnation": 0,
+        "address": report["address"],
+        "labels": {},
+        "hosts": [],
+        "leaving": False,
+        "started_ms": 0,
+    }
+    return of_cluster([(member, load)], agreed=True)
 
 
 def ranked(findings: Sequence[Attention]) -> list[Attention]:

@@ -68,6 +68,7 @@ class Census:
             "spawned": 0,
             "turns": kind.ended_turns,  # read first, so that an activation that ends meanwhile is not counted twice
             "failures": kind.failures,
+            "errors": kind.handler_errors,
             "waiting": 0,
             "waiting_max": 0,
             "running_seconds_max": 0.0,

@@ -143,7 +143,7 @@ def build_overview(
         "work_queues": cluster_usage("queues", reports),
         "topics": cluster_usage("topics", reports),
         "locks": cluster_usage("locks", reports),
-        "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor"),
+        "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor", "kind"),
         "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
         "dead_total": sum(report["dead_total"] for report in reports),
         "saves": sum(report["store"]["saves"] for report in reports),

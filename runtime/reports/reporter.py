@@ -168,6 +168,7 @@ class Reporter:
                 "actor": one.actor and clipped(one.actor),
                 "why": clipped(one.why),
                 "times": one.times,
+                "kind": clipped(one.kind),
             }
             for one in recent_warnings(node)
             if one.event != "dead letter"

@@ -105,6 +105,8 @@ class ClassReport(TypedDict):
     spawned: int
     turns: int
     failures: int
+    errors: NotRequired[int]
+    """Turns whose handler raised."""
     waiting: int
     waiting_max: int
     running_seconds_max: float
@@ -144,6 +146,8 @@ class WarningRow(TypedDict):
     actor: str | None
     why: str
     times: int
+    kind: NotRequired[str]
+    """The handler and the exception's class, if the event has them."""
 
 
 class DeadLetterRow(TypedDict):

@@ -27,6 +27,7 @@ def output_of(program: str, *arguments: str) -> str:
 
 def test_kubernetes_objects_match_their_schemas() -> None:
     assert output_of("kubernetes-validate", "--strict", "kubernetes.yaml").count("passed for") == 3
+    assert output_of("kubernetes-validate", "--strict", "kubernetes-gateway.yaml").count("passed for") == 2
 
 
 def test_compose_file_matches_its_schema() -> None:
@@ -47,7 +48,15 @@ def test_systemd_finds_nothing(tmp_path: Path) -> None:
     assert output_of(servers.program("systemd-analyze", "systemd"), "verify", str(unit)) == ""
 
 
-@pytest.mark.parametrize("name", ["Containerfile", "kubernetes.yaml", "compose.yaml", "ringcast@.service"])
+def test_the_image_is_built_without_this_folder() -> None:
+    """Setuptools would take it for a second package, and then refuse to build or leave the application out."""
+    assert "deploy" in (DEPLOY / "Containerfile.dockerignore").read_text().splitlines()
+    assert re.search(r"rm -rf /source/deploy .*pip install", (DEPLOY / "Containerfile").read_text())
+
+
+@pytest.mark.parametrize(
+    "name", ["Containerfile", "kubernetes.yaml", "kubernetes-gateway.yaml", "compose.yaml", "ringcast@.service"]
+)
 def test_variables_exist(name: str) -> None:
     known = re.findall(r"RINGCAST_\w+", (DEPLOY.parent / "docs/reference/configuration.md").read_text())
     assert set(re.findall(r"RINGCAST_\w+", (DEPLOY / name).read_text())) <= set(known)

@@ -18,6 +18,7 @@ from ....actors.ref import display
 from ...links.authorization import ActorName
 from ..mounts import own_path
 from .access import Access
+from .bodies import as_utf8
 from .docs_page import docs_page
 from .endpoints import Endpoint
 from .events import send_events
@@ -111,8 +112,8 @@ class _Exchange:
         self._require_method(endpoint.methods)
         actor = ActorName(endpoint.message.class_name, endpoint.key_from(key))
         await app.access.authorize(who, actor, method)
-        arguments = endpoint.arguments_from(await self._body(endpoint), app.backend.max_values())
-        invocation = Invocation(endpoint, actor.key, arguments, user, self._headers)
+        body = as_utf8(await self._body(endpoint))
+        invocation = Invocation(endpoint, actor.key, body, user, self._headers, app.backend.max_values())
         self._invocation = invocation
         encode = partial(_encode, endpoint)
         if endpoint.message.streams:

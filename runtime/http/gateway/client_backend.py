@@ -13,7 +13,7 @@ from ...routing.streams import StreamReader
 from .invocation import Invocation, Items
 
 MAX_VALUES = 1 << 16
-"""The gateway's own limit. The connected node applies its `NodeConfig.client_max_values`, which a client is not told."""
+"""The gateway's own limit. The connected node applies its `client_max_values`, which a client is not told."""
 
 
 class ClientBackend:

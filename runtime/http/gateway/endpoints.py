@@ -23,7 +23,7 @@ from ....actors.signatures import signature
 from ....discovery.partitions.ring import check_key
 from ...clients.call_frame import KEY_MAX
 from ...links.authorization import short_name
-from .bodies import as_utf8, check_values
+from .bodies import check_values
 from .json_types import CONFIG, JsonType, Schema
 from .problems import Problem
 
@@ -114,7 +114,7 @@ class Endpoint:
 
     def arguments_from(self, body: bytes, max_values: int) -> Arguments:
         """Return the arguments in a JSON object, or raise a 413 or 422 `Problem`. The handler applies its defaults."""
-        check_values(body := as_utf8(body), max_values)
+        check_values(body, max_values)
         try:
             kwargs: dict[str, Any] = self.arguments.read(body or b"{}")
         except ValidationError as error:

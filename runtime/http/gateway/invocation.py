@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX
-from .endpoints import Arguments, Endpoint
+from .endpoints import Endpoint
 from .problems import Problem
 
 
@@ -16,21 +17,25 @@ class Invocation:
     """One call of one user, with the options from the request's headers."""
 
     def __init__(
-        self, endpoint: Endpoint, key: Any, arguments: Arguments, user: str, headers: Mapping[str, str]
+        self, endpoint: Endpoint, key: Any, body: bytes, user: str, headers: Mapping[str, str], max_values: int
     ) -> None:
-        """Read the headers, or raise a 400 or 406 `Problem`."""
+        """Validate the arguments in `body` and read the headers, or raise a `Problem`."""
         self.cls, self.message, self.key, self.user = endpoint.cls, endpoint.message, key, user
-        self.args, self.kwargs = arguments
+        self.args, self.kwargs = endpoint.arguments_from(body, max_values)
         # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
         self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
         self.is_told = False
         self.timeout: float | None = None
         self.idempotency_key: str | None = None
+        self.digest = b""
+        """Tells a retry from a reused idempotency key where the arguments cannot, because they hold generated ids."""
         if "prefer" in headers:
             self._read_preferences(headers["prefer"])
         if once := headers.get("idempotency-key"):
             # Scoped by user, so that nobody can fetch another user's stored reply.
             self.idempotency_key = f"http {hashlib.sha256(ascii((user, once)).encode()).hexdigest()}"
+            if endpoint.arguments.may_vary:
+                self.digest = hashlib.sha256(json.dumps(json.loads(body or b"{}"), sort_keys=True).encode()).digest()
         if bool(once) + self.is_told + self.message.streams > 1:
             raise Problem(400, "Idempotency-Key, `Prefer: respond-async` and a streaming handler exclude each other.")
         accept = headers.get("accept", "*/*").lower()

@@ -45,6 +45,8 @@ _DESCRIBE = "ringcast"
 _NOT_SCHEMAS = frozenset({"config", "default", "expected", "members", "metadata", "serialization"})
 _COLLECTIONS = frozenset({"dict", "frozenset", "list", "set", "tuple"})
 _RECORDS = frozenset({"dataclass", "model", "typed-dict"})
+_RUN_CODE = ("function-", "is-instance", "set", "frozenset")
+"""The order of a set depends on the process."""
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 
 
@@ -53,11 +55,12 @@ class JsonType:
 
     Attributes:
         core: The rewritten core schema.
+        may_vary: Whether one text may give different values, because a default or a validator runs code.
     """
 
     def __init__(self, hint: Any) -> None:
         """Raise whatever pydantic raises for a hint that it cannot read."""
-        self._has_records = False
+        self._has_records = self.may_vary = False
         self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
         self.validator = _compiled(SchemaValidator, self.core)
 
@@ -102,6 +105,8 @@ class JsonType:
 
     def _adapt(self, schema: Schema, is_in_model: bool) -> Schema:
         kind = schema["type"]
+        is_generated = schema.get("default_factory", list) not in (list, dict) or schema.get("post_init")
+        self.may_vary |= bool(is_generated or schema.get("custom_init") or kind.startswith(_RUN_CODE))
         if kind == "is-instance" and (foreign := foreign_type(schema["cls"])) is not None:
             self._has_records |= hasattr(schema["cls"], "__struct_fields__")
             return {**schema, **_foreign_schema(schema["cls"], foreign)}

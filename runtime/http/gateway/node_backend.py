@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -23,7 +24,7 @@ from ...clients.gateway import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
 from ...links.calls import SCALARS, Parcel
-from ...links.sealed_calls import PASSING, packed_caller
+from ...links.sealed_calls import HTTP_SIGNER, PASSING, packed_caller
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
 from .bodies import too_many_values
@@ -32,9 +33,6 @@ from .user_call import UserCall
 
 if TYPE_CHECKING:
     from ...tracing.router import TracingRouter
-
-SIGNER = "http"
-"""`Identity.signed_by` of a user. It tells a user from a client whose credential has the same name."""
 
 
 class NodeBackend:
@@ -113,7 +111,8 @@ class NodeBackend:
         call.add_done_callback(partial(self._count, -1, -len(sealed)))
         trace = _start_span(cast("TracingRouter", router), call, invocation) if router.is_tracing else None
         ttl = None if is_told and invocation.timeout is None else int(limit * 1000) or 1
-        meta = [sealed, packed_caller(caller), is_told, trace, None, 0, invocation.idempotency_key]
+        packed = packed_caller(replace(caller, key=invocation.digest) if invocation.digest else caller)
+        meta = [sealed, packed, is_told, trace, None, 0, invocation.idempotency_key]
         names = message.class_name, message.name
         head = [FOR_CLIENT, call.number, *names, route.key, ttl, router.routes.view_number, meta]
         if route.link is None:
@@ -127,7 +126,7 @@ class NodeBackend:
         return call, limit
 
     def _authorized(self, parts: Gateway, invocation: Invocation) -> Identity:
-        caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, SIGNER)
+        caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, HTTP_SIGNER)
         parts.guard.check(caller, invocation.message.class_name, invocation.key, invocation.message.name)
         return caller
 

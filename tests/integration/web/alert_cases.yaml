@@ -79,3 +79,115 @@ tests:
             exp_annotations:
               summary: Node a has dropped told messages. The dashboard lists them.
       - {alertname: RingcastDeadLetters, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="j", instance="i"}', values: 1x2 0x7 1x10}
+      - {series: 'ringcast_ready{job="j", instance="i"}', values: 1x2}
+      - {series: 'up{job="other", instance="i"}', values: 0x21}
+    alert_rule_test:
+      - {alertname: RingcastNodeDown, eval_time: 3m30s, exp_alerts: []}
+      - alertname: RingcastNodeDown
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: j, instance: i}
+            exp_annotations:
+              summary: The node at i does not answer. Check its process and its log.
+      - {alertname: RingcastNodeDown, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_findings{node="a", rule="store"}', values: 0x2 1x5 0 1 0x10}
+    alert_rule_test:
+      - {alertname: RingcastStoreFailing, eval_time: 3m, exp_alerts: []}
+      - alertname: RingcastStoreFailing
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: a, rule: store}
+            exp_annotations:
+              summary: Node a cannot load or save state. `ringcast status` shows the store's error.
+      - {alertname: RingcastStoreFailing, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_findings{node="a", rule="failing"}', values: 0x2 1x5 0 1 0x10}
+    alert_rule_test:
+      - {alertname: RingcastActorKeepsFailing, eval_time: 3m, exp_alerts: []}
+      - alertname: RingcastActorKeepsFailing
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: a, rule: failing}
+            exp_annotations:
+              summary: An actor on node a keeps failing. `ringcast status` names it and its error.
+      - {alertname: RingcastActorKeepsFailing, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_findings{node="a", rule="queue"}', values: 0x2 1x5 0 1 0x10}
+    alert_rule_test:
+      - {alertname: RingcastActorOverloaded, eval_time: 3m30s, exp_alerts: []}
+      - alertname: RingcastActorOverloaded
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a, rule: queue}
+            exp_annotations:
+              summary: Messages pile up for an actor on node a. `ringcast status` names it.
+      - {alertname: RingcastActorOverloaded, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_actors_without_node{node="a"}', values: 0x2 1x7 0x10}
+    alert_rule_test:
+      - {alertname: RingcastActorWithoutNode, eval_time: 4m, exp_alerts: []}
+      - alertname: RingcastActorWithoutNode
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a}
+            exp_annotations:
+              summary: No member can run a spawned actor. `ringcast status` says what it needs.
+      - {alertname: RingcastActorWithoutNode, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_event_loop_stall_seconds_max{node="a"}', values: 2x8 9 0x11}
+    alert_rule_test:
+      - {alertname: RingcastLoopBlocked, eval_time: 8m, exp_alerts: []}
+      - alertname: RingcastLoopBlocked
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: a}
+            exp_annotations:
+              summary: No actor ran on node a for over 5 s. Its log names the line that blocked.
+      - {alertname: RingcastLoopBlocked, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_event_loop_stall_seconds_max{node="a"}', values: 0 2 0x2 2x5 0x10}
+    alert_rule_test:
+      - {alertname: RingcastLoopStalls, eval_time: 1m30s, exp_alerts: []}
+      - alertname: RingcastLoopStalls
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a}
+            exp_annotations:
+              summary: The event loop of node a is blocked again and again. Its log names the line.
+      - {alertname: RingcastLoopStalls, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_queue_items{queue="mails", state="failed"}', values: 0x2 1x7 0x10}
+      - {series: 'ringcast_queue_items{queue="mails", state="waiting"}', values: 9x21}
+    alert_rule_test:
+      - {alertname: RingcastFailedItems, eval_time: 2m, exp_alerts: []}
+      - alertname: RingcastFailedItems
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: mails}
+            exp_annotations:
+              summary: Queue mails has items with no tries left. `ringcast queue failed` lists them.
+      - {alertname: RingcastFailedItems, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_gateway_responses_total{status="200"}', values: 0+100x21}
+      - {series: 'ringcast_gateway_responses_total{status="503"}', values: 0+1x3 50+50x6 350x10}
+    alert_rule_test:
+      - {alertname: RingcastGatewayErrors, eval_time: 3m, exp_alerts: []}
+      - alertname: RingcastGatewayErrors
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Over 5 % of the HTTP gateway's responses are server errors. Its log has the tracebacks.
+      - {alertname: RingcastGatewayErrors, eval_time: 20m, exp_alerts: []}

@@ -145,7 +145,7 @@ def browser(url: str = "http://test", app: Any = None, **transport: Any) -> http
 @asynccontextmanager
 async def served(caller: Node) -> AsyncIterator[httpx.AsyncClient]:
     """Serve the shop on a real socket."""
-    server, listener = GatewayServer(shop_gateway(caller), lambda: caller.ready), listen("127.0.0.1", 0)
+    server, listener = GatewayServer(shop_gateway(caller)), listen("127.0.0.1", 0)
     serving = asyncio.create_task(server.serve([listener]))
     try:
         async with browser(f"http://127.0.0.1:{listener.getsockname()[1]}") as web:

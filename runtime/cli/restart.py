@@ -1,0 +1,67 @@
+"""`ringcast restart`: stops one actor and starts it again."""
+
+from __future__ import annotations
+
+import sys
+from time import monotonic
+
+import click
+
+from ...security.audit import operator
+from ..reports.errors import RefusedError
+from ..reports.names import parse_actor
+from ..reports.why import explain
+from .inquiry import Answer, Inquiry, NoAnswerError
+from .options import Number, QueryOptions, print_json, query_options, run
+from .tables import print_line
+
+
+@click.command()
+@query_options
+@click.argument("words", metavar="ACTOR", nargs=-1, required=True)
+@click.option("--force", is_flag=True, help="Cancel its running turns at once, instead of after drain_timeout.")
+@click.option("--wait", type=Number(min=0), default=60.0, show_default=True, help="Seconds to wait for the restart.")
+def restart(options: QueryOptions, words: tuple[str, ...], force: bool, wait: float) -> None:
+    """Stop an actor and start it again.
+
+    ACTOR is named as for `ringcast why`: `Cart c-7`, or "Mailer(/office/mailer)". The actor loses what it has in
+    memory, and keeps its stored state and its waiting messages. One that waits after a failure starts at once.
+
+    Exits with code 1 if the actor does not exist, or is not up again in time. An inactive keyed actor is left alone.
+    """
+    name = " ".join(words)
+    try:
+        parse_actor(name)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    found, sentence = run(_restart(options.inquiry(), name, force, monotonic() + wait))
+    is_bad = not found["restarted"] and found["state"] != "inactive"
+    if options.as_json:
+        print_json(found)
+    else:
+        print_line(sentence, bad=is_bad)
+    if is_bad:
+        sys.exit(1)
+
+
+async def _restart(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> tuple[Answer, str]:
+    """Return the command's document, and the sentence that says the same."""
+    found = await explain(inquiry, name)
+    actor, address, node = found["actor"], found["address"], found["node"]
+    result: Answer = {"actor": actor, "node": node, "restarted": False, "state": found["state"], "failure": None}
+    if address is None or found["state"] in ("unknown", "absent", "nowhere", "inactive"):
+        return result, found["headline"]
+    try:
+        answer = await inquiry.ask(address, "restart", actor=actor, force=is_forced, by=operator())
+    except RefusedError as error:
+        if "it asks for" not in str(error):
+            raise
+        raise NoAnswerError(f"node {node} runs a version of ringcast that cannot restart actors; upgrade it") from None
+    while not answer["done"] and monotonic() < end:
+        answer = await inquiry.ask(address, "restart outcome", actor=actor)
+    if not answer["done"]:
+        advice = "`ringcast why` shows what it waits for, and --force cancels a running turn"
+        return result | {"state": "restarting"}, f"{actor} is not up yet, and its restart goes on; {advice}"
+    if (failure := answer["failure"]) is not None:
+        return result | {"state": "failing", "failure": failure}, f"{actor} has not come up on node {node}: {failure}"
+    return result | {"restarted": True, "state": "active"}, f"{actor} has restarted on node {node} ({address})"

@@ -1,0 +1,56 @@
+"""Passes errors on to the standard `logging` module, where applications and error trackers collect them."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Iterator, Mapping
+from io import StringIO
+from typing import Any
+
+from .printable import on_one_line
+from .quoting import print_traceback
+
+_SUBJECTS = ("actor", "method", "handler", "node", "error", "why", "reason")
+"""The fields that are part of a record's message. All fields are in its attribute ``ringcast``."""
+
+logging.getLogger("ringcast").addHandler(logging.NullHandler())  # or `logging` would print each error once more
+
+
+def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool:
+    """Log an event of level error or critical; return whether a handler has printed it to stderr.
+
+    Args:
+        name: The logger's name.
+        method: ``error``, ``exception`` or ``critical``.
+        event: The fixed text of the event.
+        fields: Its values, perhaps with ``exc_info``.
+    """
+    logger, level = logging.getLogger(name), logging.CRITICAL if method == "critical" else logging.ERROR
+    if not logger.isEnabledFor(level):
+        return False
+    values = dict(fields)
+    raised = values.pop("exc_info", method == "exception")
+    if isinstance(raised, BaseException):
+        raised = type(raised), raised, raised.__traceback__
+    elif not isinstance(raised, tuple):
+        raised = sys.exc_info() if raised and sys.exception() else None
+    subjects = ", ".join(f"{one}={on_one_line(str(values[one]))}" for one in _SUBJECTS if values.get(one))
+    # Error trackers group records by the message without its arguments.
+    text, args = (
+        (on_one_line(event).replace("%", "%%") + " (%s)", (subjects,)) if subjects else (on_one_line(event), ())
+    )
+    record = logger.makeRecord(name, level, __file__, 0, text, args, raised, extra={"ringcast": values})
+    handlers = [one for one in _handlers(logger) if one.level <= level and not isinstance(one, logging.NullHandler)]
+    if handlers and raised is not None:  # formatters use this text, in which a caller's input cannot forge a line
+        print_traceback(printed := StringIO(), raised)
+        record.exc_text = printed.getvalue().lstrip("\n")
+    logger.handle(record)
+    is_printed = any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
+    return is_printed and bool(logger.filter(record))
+
+
+def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent if logger.propagate else None

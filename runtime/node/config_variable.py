@@ -1,0 +1,65 @@
+"""Reads a `NodeConfig` from text: the variable ``RINGCAST_CONFIG`` and the option ``--config``.
+
+The text is a list of ``name=value``, separated by commas or spaces. A field's type hint says how its value is read, so
+a new field needs nothing here.
+"""
+
+from __future__ import annotations
+
+import difflib
+import pkgutil
+import re
+from typing import Any, get_args, get_type_hints
+
+from ringcast.errors import ConfigError
+
+from ...security.variables import variable
+from ..config import NodeConfig
+
+VARIABLE = "RINGCAST_CONFIG"
+
+_SWITCHES = {**dict.fromkeys(("true", "yes", "on", "1"), True), **dict.fromkeys(("false", "no", "off", "0"), False)}
+_UNITS = {"": 1, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "kb": 10**3, "mb": 10**6, "gb": 10**9}
+_TAKES: dict[object, str] = {
+    bool: "true or false",
+    int: "a whole number, such as 5000 or 64MiB",
+    float: "a number without a unit, such as 2.5",
+}
+
+
+def config_from_environment(*settings: str) -> NodeConfig:
+    """Return the configuration in ``RINGCAST_CONFIG``. `settings` of the same form take precedence.
+
+    Raises:
+        ConfigError: If a name is unknown or a value is invalid.
+    """
+    text = re.sub(r"\s*=\s*", "=", ",".join([variable(VARIABLE) or "", *settings]))
+    return NodeConfig(**dict(map(_field, text.replace(",", " ").split())))
+
+
+def _field(setting: str) -> tuple[str, Any]:
+    name, equals, text = setting.partition("=")
+    if not equals:
+        raise ConfigError(f"--config or {VARIABLE}: {setting!r} is not of the form name=value")
+    hints = get_type_hints(NodeConfig)
+    if (name := name.replace("-", "_")) not in hints:
+        close = difflib.get_close_matches(name, hints, 1)
+        advice = f"did you mean {close[0]}?" if close else f"there are {', '.join(hints)}"
+        raise ConfigError(f"--config or {VARIABLE}: NodeConfig has no field {name!r}; {advice}")
+    kind, *others = get_args(hints[name]) or [hints[name]]
+    try:
+        return name, None if type(None) in others and text.lower() == "none" else _value(kind, text)
+    except (ValueError, KeyError, ImportError, AttributeError):
+        takes = _TAKES.get(kind, "MODULE:NAME, the place of the value in your code")
+        raise ConfigError(f"--config or {VARIABLE}: {name} takes {takes}, not {text!r}") from None
+
+
+def _value(kind: object, text: str) -> Any:
+    if kind is bool:
+        return _SWITCHES[text.lower()]
+    if kind is int:
+        number = text.lower().rstrip("kmgib")
+        return int(number) * _UNITS[text[len(number) :].lower()]
+    if kind is float:
+        return float(text)
+    return text if kind is str else pkgutil.resolve_name(text)

@@ -1,0 +1,91 @@
+"""Restarts one actor on its node, for `ringcast restart`.
+
+The restart is no failure: it does not count towards a supervisor's limit, and restarts no sibling. Waiting messages go
+to the new activation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from ringcast.errors import RingcastError
+
+from ...actors.ref import display
+from ..reports.names import parse_actor
+from ..reports.rows import failure
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..reports.reports import Reports
+
+WAIT = 1.0
+"""Seconds that a request waits for the outcome; less than the command's default timeout."""
+POLL = 0.02
+OUTCOMES_KEPT = 100
+
+
+class Restarts:
+    """The latest restarts on one node, by the actor's name."""
+
+    def __init__(self, node: Reports) -> None:
+        """Restart the actors of the node that `node` reports on."""
+        self._node, self._host = node, node.host
+        self._latest: dict[str, asyncio.Task[None]] = {}
+        self._failures: dict[str, str] = {}
+
+    def begin(self, name: str, *, is_forced: bool) -> None:
+        """Begin to restart the actor of this name. If `is_forced`, its running turns are cancelled at once.
+
+        Raises:
+            RingcastError: If the actor is not active on this node.
+        """
+        wanted, (key, *_) = parse_actor(name)
+        kind = self._node.kind(wanted)
+        if (cell := kind.cells.get(key)) is None:
+            raise RingcastError(f"{display(kind.name, key)} is not active on node {self._host.node_id} any more")
+        for old in [name, *(one for one in list(self._latest)[:-OUTCOMES_KEPT] if self._latest[one].done())]:
+            self._failures.pop(old, None)
+            if (task := self._latest.pop(old, None)) is not None:
+                task.cancel()  # the new restart takes over
+        self._latest[name] = self._host.background(self._restart(name, cell))
+        if is_forced:
+            self._host.loop.call_soon(self._cancel_turns, cell, cell.epoch)  # after the restart's first step
+
+    async def outcome(self, name: str) -> dict[str, object]:
+        """Wait a moment for a restart. Say whether it is ``done``, and give the ``failure`` if the actor is not up."""
+        await asyncio.wait([task := self._latest[name]], timeout=WAIT)
+        if task.done() and not task.cancelled():
+            task.result()
+        return {"done": task.done() and not task.cancelled(), "failure": self._failures.get(name)}
+
+    async def _restart(self, name: str, old: Cell) -> None:
+        cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
+        if cell is not None:
+            not_before, on_start = cell.not_before, cell.kind.hooks["on_start"]
+            while cell.is_registered and cell.not_before == not_before:  # a failure sets the time of the next start
+                if cell.actor is not None and (cell.current is None or cell.current[0] is not on_start):
+                    return
+                await asyncio.sleep(POLL)
+        is_here = cell is not None and cell.is_registered
+        self._failures[name] = failure(cell)["why"] if cell and is_here else "it has ended or moved meanwhile"
+
+    async def _keyed(self, cell: Cell) -> Cell | None:
+        host, kind, key = self._host, cell.kind, cell.key
+        cell.retire("stopped")
+        overdue = host.loop.call_later(self._node.lifecycle.patience, self._cancel_turns, cell, cell.epoch)
+        while cell.is_registered:
+            await host.retired(cell)
+        overdue.cancel()
+        if key not in kind.cells and not host.is_leaving and host.kinds.owner_or_none(kind, key) == host.node_id:
+            host.activate(kind, key).start()  # so that `on_start` sets its timers and subscriptions up again
+        return kind.cells.get(key)
+
+    async def _spawned(self, cell: Cell) -> Cell | None:
+        children, name, key = self._node.lifecycle.supervisors._child_side, cell.kind.name, cell.key
+        return cell if await children._on_halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
+
+    def _cancel_turns(self, cell: Cell, epoch: int) -> None:
+        is_running = cell.current is not None or cell.side
+        if is_running and cell.epoch == epoch and cell.retiring is not None and not cell.is_saving:
+            cell.cancel_turns()
