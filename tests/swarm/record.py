@@ -276,4 +276,4 @@ def process_of(party: ClusterNode | ClusterClient) -> str:
     return f"{party.name}.{party.starts if isinstance(party, ClusterNode) else 1}"
 
 
-record = Record()
+record: Record = Record()

@@ -101,6 +101,9 @@ class Recording:
     async def ping(self) -> None: ...
 
     async def follow(self, ref: Any) -> None:
+        await self._watch(ref)
+
+    async def _watch(self, ref: Any) -> None:
         await self.context.watch(ref)
 
     def _ran(self, id: int, payload: bytes, *, is_alone: bool) -> None:

@@ -106,12 +106,12 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
                     await tell(ref.work, call.id, seconds, call.payload)
                 elif how == "stream":
                     call.is_beside = target.is_durable or rng.random() < 0.7
-                    await _read_stream(ref.feed if call.is_beside else ref.hold, call, rng, min(size, 100_000))
+                    await read_stream(ref.feed if call.is_beside else ref.hold, call, rng, min(size, 100_000))
                 elif how == "read":
-                    await _ask(ref.read, call, rng, seconds)
+                    await ask(ref.read, call, rng, seconds)
                 else:
                     is_cancellable = maybe("cancel", 0.3) and not target.is_durable
-                    await _ask(ref.work_until_cancelled if is_cancellable else ref.work, call, rng, seconds)
+                    await ask(ref.work_until_cancelled if is_cancellable else ref.work, call, rng, seconds)
     except TimeoutError:
         if not giving_up.expired():
             raise
@@ -121,7 +121,7 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
         raise
 
 
-async def _ask(method: Any, call: Call, rng: Random, seconds: float) -> None:
+async def ask(method: Any, call: Call, rng: Random, seconds: float) -> None:
     if call.has_key and rng.random() < 0.3:
         call.tries = 2
         with contextlib.suppress(*ERRORS):
@@ -130,7 +130,7 @@ async def _ask(method: Any, call: Call, rng: Random, seconds: float) -> None:
     call.has_wrong_reply = id != call.id or payload != (call.payload if id % 2 or call.how == "read" else b"")
 
 
-async def _read_stream(method: Any, call: Call, rng: Random, size: int) -> None:
+async def read_stream(method: Any, call: Call, rng: Random, size: int) -> None:
     count, gap, pause = rng.choice([3, 40, 80]), rng.choice([0, 0, 0.005]), rng.choice([0, 0, 0.005])
     enough, seen = rng.randrange(count) if rng.random() < 0.2 else None, 0
     async with contextlib.aclosing(method(call.id, count, float(gap), size)) as items:

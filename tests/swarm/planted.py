@@ -1,0 +1,401 @@
+"""Deliberate bugs that show that each of the swarm's checks can fire.
+
+The swarm sees ringcast only through its public API and its store, so the bugs are planted there. They keep working when
+the runtime behind that API changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from ringcast import (
+    NOT_SENT,
+    ActorStopped,
+    CallTimeout,
+    Context,
+    LockLost,
+    Node,
+    NodeStopped,
+    StoreError,
+    Unreachable,
+)
+from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
+from ringcast.testing import Cluster
+
+from .record import record
+from .workload import actors, calls, supervision, survey
+
+Patch = pytest.MonkeyPatch
+Method = Callable[..., Any]
+Wrapper = Callable[..., Any]
+"""Stands in for a method. It gets the real one, and then the arguments."""
+
+
+@dataclass(frozen=True)
+class Bug:
+    kind: str
+    """The violation that it has to cause."""
+    switches: frozenset[str]
+    plant: Callable[[Patch], None]
+
+
+BUGS: list[Bug] = []
+
+
+def bug(kind: str, switches: str, place: Callable[[Patch, Wrapper], None]) -> Callable[[Wrapper], Wrapper]:
+    """Register a wrapper, which `place` puts around the real method."""
+
+    def register(wrapper: Wrapper) -> Wrapper:
+        BUGS.append(Bug(kind, frozenset(switches.split()), lambda patch: place(patch, wrapper)))
+        return wrapper
+
+    return register
+
+
+# ---- places --------------------------------------------------------------------------------------------------
+
+
+def around(owner: object, name: str) -> Callable[[Patch, Wrapper], None]:
+    """Wrap a class's method, or a module's function."""
+
+    def place(patch: Patch, wrapper: Wrapper) -> None:
+        real = getattr(owner, name)
+
+        def wrapped(*args: Any, **options: Any) -> Any:
+            return wrapper(real, *args, **options)
+
+        patch.setattr(owner, name, wrapped)
+
+    return place
+
+
+class Proxy:
+    """An object with one method wrapped."""
+
+    def __init__(self, real: object, name: str, wrapper: Wrapper) -> None:
+        self._real, self._name, self._wrapper = real, name, wrapper
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._real, name)
+        return functools.partial(self._wrapper, found) if name == self._name else found
+
+
+def in_handle(opener: str, name: str) -> Callable[[Patch, Wrapper], None]:
+    """Wrap a method of the shared objects that ``node.queue`` or the like returns."""
+
+    def place(patch: Patch, wrapper: Wrapper) -> None:
+        def opened(real: Method, *args: Any, **options: Any) -> Proxy:
+            return Proxy(real(*args, **options), name, wrapper)
+
+        around(Node, opener)(patch, opened)
+
+    return place
+
+
+def in_calls(reader: str) -> Callable[[Patch, Wrapper], None]:
+    """Wrap the method of a ref, as the workload's `ask` or `read_stream` gets it."""
+
+    def place(patch: Patch, wrapper: Wrapper) -> None:
+        def read(real: Method, method: Method, *args: Any) -> Any:
+            return real(functools.partial(wrapper, method), *args)
+
+        around(calls, reader)(patch, read)
+
+    return place
+
+
+ASKS, STREAMS, TELLS = in_calls("ask"), in_calls("read_stream"), around(calls, "tell")
+
+
+def in_store(patch: Patch, wrapper: Wrapper) -> None:
+    around(MemoryStore, "write")(patch, wrapper)
+
+
+_detached: set[asyncio.Task[Any]] = set()
+
+
+def detach(work: Coroutine[Any, Any, Any]) -> None:
+    task = asyncio.create_task(work, context=contextvars.Context())
+    _detached.add(task)
+    task.add_done_callback(_detached.discard)
+
+
+async def later(seconds: float, work: Callable[[], Awaitable[object]]) -> None:
+    await asyncio.sleep(seconds)
+    await work()
+
+
+def refusal() -> Unreachable:
+    return Unreachable("planted", certainty=NOT_SENT)
+
+
+# ---- calls ---------------------------------------------------------------------------------------------------
+
+
+@bug("payload", "asks", ASKS)
+async def argument_changes(real: Method, id: int, seconds: float, payload: bytes) -> Any:
+    return await real(id, seconds, payload + b"!")
+
+
+@bug("wrong-reply", "asks", ASKS)
+async def reply_of_another_call(real: Method, *args: Any) -> Any:
+    id, payload = await real(*args)
+    return id + 2, payload
+
+
+@bug("reply-without-run", "asks", ASKS)
+async def reply_is_made_up(real: Method, id: int, *args: Any) -> Any:
+    return id, b""
+
+
+@bug("ran-twice", "asks", ASKS)
+@bug("saved-twice", "asks durable", ASKS)
+async def ask_is_repeated(real: Method, *args: Any) -> Any:
+    await real(*args)
+    return await real(*args)
+
+
+@bug("key-ran-twice", "asks keys", around(calls, "using"))
+def key_is_dropped(real: Method, ref: object, **options: object) -> object:
+    return ref
+
+
+@bug("not-sent-ran", "asks", ASKS)
+@bug("failure-saved", "asks durable", ASKS)
+async def refused_after_the_run(real: Method, *args: Any) -> Any:
+    await real(*args)
+    raise refusal()
+
+
+@bug("late", "asks timeouts", ASKS)
+async def timeout_begins_late(real: Method, *args: Any) -> Any:
+    await asyncio.sleep(1)
+    return await real(*args)
+
+
+@bug("never-ends", "asks", ASKS)
+async def call_is_forgotten(real: Method, id: int, *args: Any) -> Any:
+    await asyncio.sleep(10_000 if id == 3 else 0)
+    return await real(id, *args)
+
+
+def raising(error: Callable[[], BaseException]) -> Wrapper:
+    async def fail(*args: Any, **options: Any) -> Any:
+        raise error()
+
+    return fail
+
+
+bug("early-timeout", "asks", ASKS)(raising(lambda: CallTimeout("planted", certainty=NOT_SENT)))
+bug("node-stopped", "asks", ASKS)(raising(lambda: NodeStopped("planted", certainty=NOT_SENT)))
+bug("live-actor-stopped", "asks", ASKS)(raising(lambda: ActorStopped("planted", certainty=NOT_SENT)))
+bug("cancelled-by-nobody", "asks", ASKS)(raising(asyncio.CancelledError))
+bug("surprise", "asks", ASKS)(raising(KeyError))
+
+
+@bug("order", "tells", TELLS)
+async def some_tells_take_a_detour(real: Method, method: Method, id: int, *args: Any) -> None:
+    await asyncio.sleep(0.01 * (id % 2))
+    await real(method, id, *args)
+
+
+@bug("tell-vanished", "tells", TELLS)
+async def one_tell_is_dropped(real: Method, method: Method, id: int, *args: Any) -> None:
+    if id != 3:
+        await real(method, id, *args)
+
+
+@bug("turns-overlap", "asks slow", around(actors.Recording, "_turn"))
+async def turn_ends_at_its_first_await(real: Method, actor: object, id: int, seconds: float, payload: bytes) -> Any:
+    detach(real(actor, id, seconds, payload))
+    return id, b""
+
+
+@bug("turn-after-stop", "asks", around(actors.Recording, "_turn"))
+async def stop_hook_runs_early(real: Method, actor: actors.Plain, *args: Any) -> Any:
+    await actor.on_stop("idle")
+    return await real(actor, *args)
+
+
+@bug("stream:gap", "streams", STREAMS)
+async def item_is_skipped(real: Method, *args: Any) -> AsyncIterator[Any]:
+    async with contextlib.aclosing(real(*args)) as items:
+        async for item in items:
+            if item[1] != 1:
+                yield item
+
+
+@bug("stream:short", "streams", STREAMS)
+async def stream_ends_early(real: Method, *args: Any) -> AsyncIterator[Any]:
+    async with contextlib.aclosing(real(*args)) as items:
+        yield await anext(items)
+
+
+@bug("generator-left-open", "streams", STREAMS)
+@bug("gauge", "streams", STREAMS)
+async def closing_does_not_reach_the_actor(real: Method, id: int, *args: Any) -> AsyncIterator[Any]:
+    async def read_on() -> None:
+        async for _ in real(id, 10_000, 1.0, 0):
+            pass
+
+    if record.calls[id].is_beside and id < 10:
+        detach(read_on())
+    yield id, 0, b""
+
+
+@bug("credit-leak", "bursts", around(survey, "tell"))
+async def tell_waits_for_the_actor(real: Method, method: Method) -> None:
+    await method()
+
+
+# ---- durable state -------------------------------------------------------------------------------------------
+
+
+@bug("save-lost", "asks durable idle", in_store)
+@bug("tell-without-save", "asks durable idle outbox", in_store)
+async def write_is_only_acknowledged(real: Method, store: MemoryStore, write: Write) -> Any:
+    return Written(Outcome.COMMITTED)
+
+
+@bug("store-fence", "asks durable store", in_store)
+async def write_ignores_the_version(real: Method, store: MemoryStore, write: Write) -> Any:
+    return await real(store, write._replace(ver=store._rows[write.id].ver))
+
+
+async def nothing(*args: Any, **options: Any) -> None:
+    """Stand in for a method that has no effect."""
+
+
+bug("tell-after-save-lost", "asks durable outbox", around(actors, "tell"))(nothing)
+bug("reminder-count", "asks durable reminders", around(Context, "remind"))(nothing)
+bug("reminder-stopped", "asks durable reminders", around(Context, "remind"))(nothing)
+
+
+# ---- supervision ---------------------------------------------------------------------------------------------
+
+bug("watcher-not-told", "watches", around(Context, "watch"))(nothing)
+
+
+@bug("child-count", "trees", around(supervision, "ChildSpec"))
+def added_child_gets_another_name(real: Method, props: object, name: str) -> Any:
+    return real(props, name=f"{name}-renamed")
+
+
+@bug("watcher-told-of-living", "watches", around(actors.Recording, "_watch"))
+@bug("watcher-told-twice", "watches", around(actors.Recording, "_watch"))
+async def notice_comes_with_the_watch(real: Method, watcher: actors.Plain, ref: object) -> None:
+    await real(watcher, ref)
+    await watcher.on_terminated(ref, "stopped")
+
+
+# ---- shared objects ------------------------------------------------------------------------------------------
+
+PUTS, PUBLISHES, UPDATES = in_handle("queue", "put"), in_handle("topic", "publish"), in_handle("dict", "update")
+
+bug("item-lost", "queues", PUTS)(nothing)
+bug("message-lost", "topics", PUBLISHES)(nothing)
+bug("update-count", "dicts", UPDATES)(nothing)
+
+
+@bug("item-twice", "queues", PUTS)
+async def id_of_a_put_is_dropped(real: Method, item: int, *, delay: float, id: object) -> None:
+    await real(item, delay=delay)
+
+
+@bug("item-early", "queues", PUTS)
+async def delay_is_dropped(real: Method, item: int, *, delay: float, id: object) -> None:
+    await real(item, id=id)
+
+
+@bug("item-left-waiting", "queues", PUTS)
+async def delay_never_passes(real: Method, item: int, *, delay: float, id: object) -> None:
+    await real(item, delay=10_000, id=id)
+
+
+@bug("item-tries", "queues", around(Node, "queue"))
+def one_try_is_all(real: Method, *args: Any, **options: Any) -> Any:
+    return real(*args, **options | {"tries": 1})
+
+
+@bug("item-refused-but-taken", "queues", PUTS)
+@bug("message-refused-but-received", "topics", PUBLISHES)
+async def refused_after_the_write(real: Method, *args: Any, **options: Any) -> None:
+    await real(*args, **options)
+    raise StoreError("planted", certainty=NOT_SENT)
+
+
+@bug("message-order", "topics", PUBLISHES)
+@bug("stale-lookup", "dicts", UPDATES)
+async def answered_before_the_write(real: Method, *args: Any, **options: Any) -> None:
+    detach(later(record.random(args).uniform(0, 2), lambda: real(*args, **options)))
+
+
+@bug("outlives-node", "queues", in_handle("queue", "serve"))
+async def serving_never_returns(real: Method, *args: Any, **options: Any) -> None:
+    await real(*args, **options)
+    await asyncio.Event().wait()
+
+
+@bug("too-many-holders", "locks", around(Node, "lock"))
+def lock_is_local(real: Method, node: Node, name: str, **options: Any) -> Any:
+    return real(node, f"{name} of {node.id}", **options)
+
+
+@bug("fence", "locks", around(Node, "lock"))
+@contextlib.asynccontextmanager
+async def fence_shrinks(real: Method, *args: Any, **options: Any) -> AsyncIterator[int]:
+    async with real(*args, **options) as fence:
+        yield -fence
+
+
+@bug("lock-lost", "locks", around(Node, "lock"))
+@contextlib.asynccontextmanager
+async def lock_expires(real: Method, *args: Any, **options: Any) -> AsyncIterator[int]:
+    async with real(*args, **options) as fence:
+        yield fence
+    if record.is_loading:
+        raise LockLost("planted")
+
+
+@bug("no-answer", "locks", around(Node, "lock"))
+def lock_is_not_released(real: Method, node: Node, name: str, **options: Any) -> Any:
+    async def keep() -> None:
+        with contextlib.suppress(TimeoutError, LockLost):
+            async with real(node, name, timeout=1.0):
+                await asyncio.sleep(10_000)
+
+    detach(keep())
+    return real(node, name, timeout=1.0)
+
+
+# ---- the cluster ---------------------------------------------------------------------------------------------
+
+
+@bug("slow-leave", "asks leave", around(Node, "leave"))
+async def leave_waits_for_the_drain_timeout(real: Method, node: Node) -> None:
+    await asyncio.sleep(30)
+    await real(node)
+
+
+@bug("uncaught", "asks", around(Node, "leave"))
+async def leave_forgets_a_task(real: Method, node: Node) -> None:
+    await real(node)
+    detach(asyncio.sleep(10_000))
+
+
+@bug("error-logged", "tells", around(actors.Recording, "_turn"))
+async def tell_fails_its_actor(real: Method, actor: object, id: int, *args: Any) -> Any:
+    if id == 3:
+        raise KeyError(id)
+    return await real(actor, id, *args)
+
+
+bug("story", "asks partition", around(Cluster, "heal"))(nothing)

@@ -1,0 +1,64 @@
+"""The swarm's command: it passes a sound run, and replays and shrinks a broken one."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from .__main__ import main
+from .planted import BUGS
+from .record import record
+from .story import play
+from .switches import SWITCHES, drawn
+
+
+def test_a_sound_run_passes(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--count", "1", "--only", "asks,tells,durable,kill", "--log"]) == 0
+    printed = capsys.readouterr().out
+    assert "FAULT kill node-" in printed
+    assert printed.endswith(", 0 with violations\n")
+    assert sum(call.is_ok for call in record.calls.values()) > 100
+
+
+@pytest.mark.slow
+def test_a_broken_run_is_shrunk_and_replayed(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    next(bug for bug in BUGS if bug.kind == "tell-vanished").plant(monkeypatch)
+    assert main(["--first", "1", "--only", "tells,idle,slow", "--shrink", "tell-vanished"]) == 1
+    printed = capsys.readouterr().out
+    (replay,) = re.findall(r"python -m tests.swarm (.*)", printed)
+    assert replay == "--first 1 --count 1 --only=tells"
+    assert main(replay.split()) == 1
+    assert capsys.readouterr().out.splitlines()[:-1] == printed.splitlines()[:-1]
+
+
+@pytest.mark.slow
+def test_a_seed_gives_the_same_run_each_time() -> None:
+    on = frozenset(SWITCHES) - {"clients", "bursts", "large"}
+    digests: set[str] = set()
+    for _ in range(2):
+        play(5, on, 3.0)
+        digests.add(record.cluster.sim.digest())
+    assert len(digests) == 1
+
+
+def test_every_switch_is_drawn_on_and_off() -> None:
+    runs = [drawn(seed) for seed in range(36)]
+    assert [name for name in SWITCHES if len({name in on for on in runs}) != 2] == []
+
+
+def test_a_misspelt_switch_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main(["--on", "tree"])
+    assert "no switch is called tree" in capsys.readouterr().err
+
+
+def test_the_swarm_imports_only_the_public_api() -> None:
+    files = [file for file in Path(__file__).parent.rglob("*.py") if file.name != "planted.py"]
+    nodes = (node for file in files for node in ast.walk(ast.parse(file.read_text("utf-8"))))
+    modules = {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
+    assert {module for module in modules if module.startswith("ringcast")} == {"ringcast", "ringcast.testing"}
