@@ -1,62 +1,226 @@
-"""Database servers for tests. A missing server is installed; if that is impossible, its tests are skipped.
+"""Real PostgreSQL and Redis servers, from Debian's packages: on the loopback, each in a folder of its own.
 
-``python -m tests.servers`` installs them ahead of time, so that the installation counts against no test's time limit.
+The servers and their data are removed when the block ends. A missing package is installed; if that is impossible, the
+tests that need it are skipped. ``python -m tests.servers`` installs them ahead of time, so that the installation counts
+against no test's time limit.
+
+The benchmarks use this module too, so it imports only the standard library.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+import contextlib
+import fcntl
+import itertools
+import os
+import pwd
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
+from unittest import SkipTest
 
-import pytest
+START = 30.0
+"""Seconds for a server to answer."""
 
-from benchmarks import servers
-from benchmarks.servers import NoServer, Server
-
-__all__ = ["Server", "postgresql_server", "program", "redis_server"]
-
-
-def postgresql_server() -> AbstractContextManager[Server]:
-    """Run a PostgreSQL."""
-    return _or_skip(servers.postgresql_server(install=True))
+_PORTS = range(12_000, 32_000)
+"""Below the ephemeral ports, which the kernel gives to outgoing connections and to sockets bound to port 0."""
+_ports = itertools.islice(itertools.cycle(_PORTS), os.getpid() * 397 % len(_PORTS), None)
+"""The ports to try next. Processes that were started together begin far apart."""
 
 
-def redis_server() -> AbstractContextManager[Server]:
-    """Run a Redis."""
-    return _or_skip(servers.redis_server(install=True))
+class NoServer(SkipTest):
+    """The server is not available on this machine, which skips a test. The text gives the reason and the remedy."""
 
 
-def program(name: str, package: str | None = None) -> str:
-    """Return the path of a program from a Debian package, which by default has the same name."""
-    try:
-        return servers._program(name, package or name, Path("/usr/bin"), install=True)
-    except NoServer as error:
-        pytest.skip(str(error))
+@dataclass
+class Server:
+    """A server that can be restarted on the same port with the same data.
+
+    Attributes:
+        address: The value for ``store=``.
+        port: The listening port.
+    """
+
+    address: str
+    port: int
+    command: list[str]
+    log: Path
+    user: str | None = None
+    stop_signal: signal.Signals = signal.SIGTERM
+    process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start the server, and wait until it accepts connections."""
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, cwd="/", user=self.user)
+        end = time.monotonic() + START
+        while True:
+            if self.process.poll() is not None or time.monotonic() > end:
+                raise AssertionError(f"{self.command[0]} did not start:\n{self.log.read_text()}")
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), 1):
+                return
+            time.sleep(0.02)  # the port is the only sign of readiness
+
+    def kill(self) -> None:
+        """Kill the server, losing its unwritten data."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+            self.process = None
+
+    def stop(self) -> None:
+        """Stop the server cleanly."""
+        if self.process is not None:
+            self.process.send_signal(self.stop_signal)
+            try:
+                self.process.wait(10)
+            except subprocess.TimeoutExpired:
+                self.kill()
+            self.process = None
 
 
 @contextmanager
-def _or_skip(server: AbstractContextManager[Server]) -> Iterator[Server]:
-    with ExitStack() as stack:
+def redis_server(*, install: bool = True, settings: Mapping[str, str] | None = None) -> Iterator[Server]:
+    """Run Redis, by default with settings that lose no write.
+
+    Raises:
+        NoServer: If Redis is not installed.
+    """
+    redis = program("redis-server", install=install)
+    with server_folder(None) as folder:
+        port = free_port()
+        server = Server(f"redis://127.0.0.1:{port}/0", port, [], folder / "log")
+        options = {"port": port, "bind": "127.0.0.1", "dir": folder, "appendonly": "yes", "appendfsync": "always"}
+        options |= {"save": "", "daemonize": "no", **(settings or {})}
+        server.command = [redis, *(part for name, value in options.items() for part in (f"--{name}", str(value)))]
+        server.start()
         try:
-            running = stack.enter_context(server)
-        except NoServer as error:
-            pytest.skip(str(error))
-        yield running
+            yield server
+        finally:
+            server.kill()
+
+
+@contextmanager
+def postgresql_server(*, install: bool = True) -> Iterator[Server]:
+    """Run PostgreSQL. Under root another user is used, because PostgreSQL refuses to run as root.
+
+    Raises:
+        NoServer: If PostgreSQL is not installed.
+    """
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
+    programs = found[-1] if found else Path("/usr/lib/postgresql/15/bin")
+    postgres = program("postgres", "postgresql", folder=programs, install=install)
+    user = _server_user() if os.getuid() == 0 else None
+    with server_folder(user) as folder:
+        port = free_port()
+        data = folder / "data"
+        make = [str(Path(postgres).parent / "initdb"), "-D", str(data), "-U", "ringcast", "-A", "trust", "--no-sync"]
+        made = subprocess.run(make, capture_output=True, text=True, cwd="/", user=user, check=False)
+        assert made.returncode == 0, made.stderr
+        options = {"port": port, "listen_addresses": "127.0.0.1", "unix_socket_directories": str(folder)}
+        command = [
+            postgres,
+            "-D",
+            str(data),
+            *(part for one in options.items() for part in ("-c", "=".join(map(str, one)))),
+        ]
+        server = Server(f"postgresql://ringcast@127.0.0.1:{port}/postgres", port, command, folder / "log", user)
+        server.stop_signal = signal.SIGINT  # fast shutdown, which does not wait for clients
+        server.start()
+        wait_until_ready(Path(postgres).parent, port)
+        try:
+            yield server
+        finally:
+            server.stop()
+
+
+def wait_until_ready(programs: Path, port: int) -> None:
+    ask = [str(programs / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port), "-t", "10"]
+    end = time.monotonic() + START
+    while subprocess.run(ask, check=False).returncode:
+        assert time.monotonic() < end, "PostgreSQL takes connections, and is not ready"
+        time.sleep(0.05)
+
+
+def program(name: str, package: str | None = None, *, folder: Path = Path("/usr/bin"), install: bool = True) -> str:
+    """Return the path of a program from a Debian package, which by default has the same name.
+
+    Raises:
+        NoServer: If the program is missing, and `install` is false or the package cannot be installed.
+    """
+    package = package or name
+    with Path(__file__).open() as lock:
+        # Test workers take turns: apt refuses to run twice, and a half-installed package must not be used.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if (found := _find(name, folder)) is not None:
+            return found
+        if not install or os.getuid() or shutil.which("apt-get") is None:
+            raise NoServer(f"{name} is not here: let root do apt-get install {package}")
+        _apt_get("update")
+        errors = _apt_get("install", "-y", "--no-install-recommends", package)
+        if (found := _find(name, folder)) is None:
+            raise NoServer(f"{name} is not here, and apt-get install {package} failed: {errors[-200:]}")
+        return found
+
+
+def _apt_get(*arguments: str) -> str:
+    """Run apt-get without starting the packages' services, and return its error output."""
+    environment = {**os.environ, "RUNLEVEL": "1", "DEBIAN_FRONTEND": "noninteractive"}
+    return subprocess.run(["apt-get", *arguments], capture_output=True, text=True, check=False, env=environment).stderr
+
+
+def _find(name: str, folder: Path) -> str | None:
+    if (folder / name).exists():
+        return str(folder / name)
+    newest = sorted(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
+    return str(newest[-1]) if newest else shutil.which(name)
+
+
+def _server_user() -> str:
+    """Return a user that servers may run as."""
+    for name in ("postgres", "nobody"):
+        with contextlib.suppress(KeyError):
+            return pwd.getpwnam(name).pw_name
+    raise NoServer("PostgreSQL does not run as root, and there is neither a user postgres nor nobody")
+
+
+@contextmanager
+def server_folder(user: str | None) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="ringcast-server-", ignore_cleanup_errors=True) as name:
+        if user is not None:
+            shutil.chown(name, user)
+        yield Path(name)
+
+
+def free_port() -> int:
+    """Return a loopback port that is free for TCP and UDP, and that the kernel gives to no other socket meanwhile."""
+    for port in itertools.islice(_ports, len(_PORTS)):
+        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind(("127.0.0.1", port))
+            udp.bind(("127.0.0.1", port))
+            return port
+    raise OSError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free on 127.0.0.1")
 
 
 def main() -> None:
     """Install each server if it is missing, and check that it starts."""
-    for name, run in (("PostgreSQL", servers.postgresql_server), ("Redis", servers.redis_server)):
+    for name, run in (("PostgreSQL", postgresql_server), ("Redis", redis_server)):
         try:
-            with run(install=True):
+            with run():
                 print(f"{name} starts")
         except NoServer as error:
             print(f"{name}: its tests will be skipped: {error}")
     for name, package in (("chromium", None), ("prometheus", None), ("systemd-analyze", "systemd")):
         try:
             print(f"{program(name, package)} is installed")
-        except pytest.skip.Exception as error:
+        except NoServer as error:
             print(f"{name}: its tests will be skipped: {error}")
 
 

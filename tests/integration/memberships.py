@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from pathlib import Path
 from typing import TypeVar
 
-from benchmarks.servers import _free_port
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.membership import Membership
@@ -25,6 +24,7 @@ from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import MEMBERSHIP
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
+from tests.servers import free_port
 
 T = TypeVar("T")
 
@@ -174,7 +174,7 @@ async def started(*recorders: Recorder) -> AsyncGenerator[None]:
 
 
 def free_addresses(count: int) -> list[str]:
-    return [f"127.0.0.1:{_free_port()}" for _ in range(count)]
+    return [f"127.0.0.1:{free_port()}" for _ in range(count)]
 
 
 @contextlib.asynccontextmanager

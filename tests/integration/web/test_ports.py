@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers import _free_port
+from tests.servers import free_port
 from tests.unit.runtime.http.web_client import LIMIT, get
 
 pytestmark = pytest.mark.slow
@@ -20,7 +20,7 @@ HERE = Path(__file__).parent
 
 
 async def test_no_counter_of_four_uvicorn_workers_falls() -> None:
-    address, port = f"127.0.0.1:{_free_port()}", _free_port()
+    address, port = f"127.0.0.1:{free_port()}", free_port()
     variables = {"RINGCAST_HTTP": address, "RINGCAST_CLUSTER": uuid.uuid4().hex, "RINGCAST_EXPECT": "4"}
     command = [sys.executable, "-m", "uvicorn", "service:app", "--workers=4", f"--port={port}"]
     service = await asyncio.create_subprocess_exec(*command, cwd=HERE, env=os.environ | variables)

@@ -13,9 +13,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from benchmarks.postgresql_pair import said
 from ringcast.errors import ConfigError, StoreError
 from ringcast.runtime.stores import store_at
+from tests.postgresql_pair import said
 from tests.servers import Server
 
 PASSWORD = "p@s/s?w#o:r%d&=+ü"

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.postgresql_pair import Pair, postgresql_pair, said
-from benchmarks.servers import NoServer
 from ringcast.errors import StoreError
 from ringcast.runtime.stores import Claim, Store, Write, commit, store_at
+from tests.postgresql_pair import Pair, postgresql_pair, said
+from tests.servers import NoServer
 
 pytestmark = pytest.mark.slow
 

@@ -12,11 +12,10 @@ from contextlib import ExitStack
 import pytest
 from structlog.testing import capture_logs
 
-from benchmarks.postgresql_pair import pgbouncer, said
-from benchmarks.servers import NoServer
 from ringcast.errors import ConfigError, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at, with_items
-from tests.servers import Server
+from tests.postgresql_pair import pgbouncer, said
+from tests.servers import NoServer, Server
 from tests.unit.runtime.stores.conftest import empty
 from tests.unit.runtime.stores.proxy import proxy_before
 

@@ -15,12 +15,12 @@ import pytest
 import redis
 import structlog.testing
 
-from benchmarks import servers
-from benchmarks.servers import NoServer, Server, _free_port
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Write, commit, store_at
 from ringcast.runtime.stores.redis import RedisStore
 from ringcast.runtime.stores.redis_server import describe_risks, parse_info, why_unusable
+from tests import servers
+from tests.servers import NoServer, Server, free_port
 from tests.unit.runtime.stores.proxy import proxy_before
 
 Start = Callable[..., Server]
@@ -124,7 +124,7 @@ def test_an_address_that_cannot_be_read_does_not_show_its_password(sign: str) ->
 
 
 async def test_a_cluster_is_refused_when_it_is_opened(start: Start) -> None:
-    server = start(cluster_enabled="yes", cluster_port=str(_free_port()))  # the default may be above 65535
+    server = start(cluster_enabled="yes", cluster_port=str(free_port()))  # the default may be above 65535
     assert "is a Redis Cluster" in await refused(server.address)
 
 
