@@ -186,6 +186,10 @@ class ClusterNode:
         """Return this node's counters; see `Node.stats`."""
         return self.node.stats()
 
+    def provided(self, key: type[T] | Callable[..., T]) -> T:
+        """Return the value that this node's provider has made; see `Node.provided`."""
+        return self.node.provided(key)
+
     async def run(self, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         """Run `work` on this node's application loop and return its result.
 
