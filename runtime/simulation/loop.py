@@ -37,6 +37,7 @@ class VirtualLoop(RefusingLoop):
         is_paused: Whether callbacks are held back until `resume`.
         is_dead: Whether the loop has stopped permanently.
         lead: World seconds by which the running callback is ahead of the world, because it has called `block`.
+        on_rested: Runs on the loop when the world has caught up with a callback that blocked.
     """
 
     def __init__(self, process: Process, purpose: str) -> None:
@@ -49,6 +50,7 @@ class VirtualLoop(RefusingLoop):
         self.is_paused = False
         self.is_dead = False
         self.lead = 0.0
+        self.on_rested: Callable[[], None] | None = None
         self._clock = process.machine.clock
         self._is_closed = False
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
@@ -105,6 +107,8 @@ class VirtualLoop(RefusingLoop):
             self.world.later(seconds, self._rested)
 
     def _rested(self) -> None:
+        if self.on_rested is not None:
+            self.call_soon(self.on_rested)
         if not self.process.is_paused:
             self.resume()
 

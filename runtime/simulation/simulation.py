@@ -144,6 +144,12 @@ class SimulatedNode(Node):
         self._cluster_events._install = on_view  # type: ignore[method-assign]
         host.started = on_started  # type: ignore[method-assign]
         host.remove = on_removed  # type: ignore[method-assign]
+        process.app.on_rested = self._notice_renewals
+
+    def _notice_renewals(self) -> None:
+        """Resume what a blocking callback held back: it ran ahead of the world, so it saw none of the renewals."""
+        if self._parts.lease_watch.is_waiting:
+            self._parts.lease_watch.leased()
 
     def unregister(self) -> None:
         """Remove the node from global state that outlives the simulation, because its process has ended."""

@@ -20,6 +20,7 @@ from ringcast import (
     tell,
 )
 from ringcast.runtime.links.link import Link
+from ringcast.runtime.simulation.simulation import DRIFT_MAX
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually, gates, raised
 from tests.unit.runtime.simulated_places import in_virtual_time
@@ -99,7 +100,7 @@ async def test_after_a_lease_of_waiting_queued_and_new_calls_are_refused(place: 
             assert error.certainty is NOT_SENT
             assert "cut off from the majority" in str(error)
         lease = place.owner._parts.profile.lease
-        assert lease <= loop.time() - began < lease + 0.5
+        assert lease * (1 - 2 * DRIFT_MAX) <= loop.time() - began < lease + 0.5  # it counts on the owner's clock
         now = loop.time()
         late = await raised(submit(place.node.ref(Guest, "h").note, 1))
         assert isinstance(late, Unreachable)
@@ -111,7 +112,7 @@ async def test_after_a_lease_of_waiting_queued_and_new_calls_are_refused(place: 
         assert isinstance(error, Unreachable)
         assert error.certainty is MAYBE_EXECUTED, "it has run, and its answer may not leave"
         assert place.owner.stats()["effects_suppressed"] >= 1
-    await eventually(lambda: place.owner.ready)
+    await asyncio.sleep(lease)  # for a renewal; `ready` is right only on the owner's own clock
     assert await guest.note(3) == 1
     assert gates.seen == [3]
 

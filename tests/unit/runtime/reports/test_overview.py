@@ -32,7 +32,7 @@ async def test_actors_in_trouble_need_attention() -> None:
             await tell(mailer.fail)
             await tell(retired.ping)
         for key in range(6):
-            for _ in range(100 - key):
+            for _ in range(97 if key else 100):  # apart by more than the nodes' clocks drift
                 await tell(node.ref(Clerk, key).work, 0.1)
 
     async with cluster(3, hosts=HOSTS) as c:

@@ -13,6 +13,8 @@ from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.reports.office import HOSTS, Clerk, report
 
 KEYS, BUSY_PER_TURN = 1000, 0.0018
+FRESH = 1.01
+"""Seconds after which a node makes a new report, even if its clock is slow."""
 
 
 async def observe(c: Cluster) -> Observed:
@@ -22,10 +24,10 @@ async def observe(c: Cluster) -> Observed:
         await asyncio.gather(*(node.ref(Clerk, key).ping() for key in range(KEYS)))
 
     members = {member["id"]: member for member in c.node(0).node._reports.member_rows()}
-    await asyncio.sleep(1)
+    await asyncio.sleep(FRESH)
     reports = {node.id: [await report(node)] for node in c.running}
     await c.node(0).run(call_all)
-    await asyncio.sleep(1)
+    await asyncio.sleep(FRESH)
     for node in c.running:
         [before], after = reports[node.id], copy.copy(await report(node))
         after["loop_cpu_seconds"] = before["loop_cpu_seconds"] + Load(before, after).rate * BUSY_PER_TURN
