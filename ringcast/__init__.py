@@ -77,6 +77,8 @@ from .errors import (
     WrongArguments,
 )
 from .runtime.clients.client import Client
+from .runtime.codec.constructors import trust_clients
+from .runtime.codec.registered import register
 from .runtime.config import NodeConfig
 from .runtime.flow.dead_letters import DeadLetter
 from .runtime.links.authorization import ActorName, Authorize
@@ -186,6 +188,7 @@ __all__ = [
     "named",
     "props",
     "provided",
+    "register",
     "retry",
     "run",
     "stored_dict",
@@ -193,6 +196,7 @@ __all__ = [
     "submit",
     "task",
     "tell",
+    "trust_clients",
     "using",
     "watching",
 ]

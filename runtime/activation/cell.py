@@ -679,6 +679,8 @@ class Cell(Mailbox):
 
         A final reason replaces a reason that allows a restart.
         """
+        if self.spawn_state is None and self.retiring in _GRACEFUL_REASONS and reason in ("stopped", "ended"):
+            self.retiring = reason  # a keyed actor that stops while it moves or goes idle has ended, for its watchers
         if self.is_going or (self.retiring is not None and reason in RESTARTABLE_REASONS):
             return
         self.retiring = reason

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from .cell import Cell
     from .envelope import Envelope
     from .lease import LeaseWatch
+    from .mailbox import Mailbox
 
 
 class Router(Protocol):
@@ -141,6 +142,10 @@ class Lifecycle(Protocol):
 
     def is_notice(self, envelope: Envelope) -> bool:
         """Return whether a message is a call of `on_terminated`, which moves with its watch and is not forwarded."""
+        ...
+
+    def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
+        """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
         ...
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:

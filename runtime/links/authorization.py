@@ -29,7 +29,7 @@ from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
 from ...security.audit import audit_refusal
 from ...security.identity import NODE, Identity
-from ...security.patterns import allows_names, last_part
+from ...security.patterns import allows_names, last_part, wider_pattern
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
@@ -146,8 +146,10 @@ def check_allowed(caller: Identity, class_name: str, method: str) -> None:
     """
     if not caller.may(class_name, method):
         patterns = ", ".join(caller.allow or ()) or "nothing"
+        wider = wider_pattern(caller.allow or (), class_name)
         raise NotAllowed(
             f"the credential of {caller.role} {caller.name} allows {patterns}; not {short_name(class_name)}.{method}"
+            + (f"; for all classes of that package, issue it with --allow {wider!r}" if wider else "")
         )
 
 

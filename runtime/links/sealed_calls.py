@@ -76,13 +76,13 @@ class Seals:
         """
         return self._codec.pack(value)
 
-    def arguments(self, sealed: bytes) -> tuple[list[Any], dict[str, Any]]:
+    def arguments(self, sealed: bytes, *, is_validated: bool = False) -> tuple[list[Any], dict[str, Any]]:
         """Unpack the positional and keyword arguments of a call.
 
         Raises:
             CodecError: If they are undecodable or malformed.
         """
-        parts: Any = self._codec.unpack(sealed)
+        parts: Any = (self._codec.unpack_validated if is_validated else self._codec.unpack)(sealed)
         match parts:
             case [list(), dict()]:
                 args, kwargs = cast("tuple[list[Any], dict[Any, Any]]", tuple(cast("list[Any]", parts)))

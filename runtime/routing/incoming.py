@@ -21,6 +21,7 @@ from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
 from ..activation.mailbox import charge
 from ..activation.streams import StreamDeadline
+from ..codec.digests import digest_of
 from ..flow.slices import BUDGET, CHECK
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
@@ -182,10 +183,15 @@ class Incoming:
         check_exposed(message, key)
         if message.streams and not isinstance(deadline, StreamDeadline):
             raise CallError(f"{message.name} streams its reply: iterate over it", certainty=NOT_SENT)
+        assert isinstance(sink, SealedReplies), "only a client's arguments are sealed"
         try:
-            args, kwargs = self.seals.arguments(sealed)
+            # A node's HTTP gateway has built these values already, and no validator may run twice.
+            is_validated = sink.caller.signed_by == "http" and not sink.caller.key
+            args, kwargs = self.seals.arguments(sealed, is_validated=is_validated)
         except CodecError as error:
             raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
+        if sink.arguments is not None and sink.arguments == hashlib.sha256(sealed).digest():
+            sink.arguments = digest_of(sealed)  # only now, when the bytes are known to be within bounds
         return (message, args, kwargs or None, sink, number, deadline, chain, trace)
 
     def _place(
