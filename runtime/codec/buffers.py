@@ -38,6 +38,7 @@ _SAMPLE = 16
 """Items of a container that `has_large_buffer` looks at."""
 
 _MAY_HOLD_BYTES = frozenset({bytes, list, dict})
+_MAY_HOLD_VIEWS = frozenset({bytearray, memoryview, list, dict})
 _SCALARS = frozenset({type(None), bool, int, float, str})
 _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 
@@ -46,7 +47,7 @@ BUFFER_CODES = frozenset({Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SC
 
 def has_large_buffer(frame: object) -> bool:
     """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
-    if not isinstance(frame, list | tuple):
+    if not isinstance(frame, (list, tuple)):
         return True
     for item in cast("Sequence[object]", frame):
         kind = type(item)
@@ -77,13 +78,27 @@ def has_large_bytes(value: object) -> bool:
     return False
 
 
-def _size(value: object) -> int:
-    if isinstance(value, bytes | bytearray):
+def has_view(value: object) -> bool:
+    """Return whether `value`, or a list or dict in it at any depth, holds a bytearray or a memoryview."""
+    waiting: list[Any] = [(value,)]
+    for items in waiting:
+        if len(items) <= _SAMPLE or not _MAY_HOLD_VIEWS.isdisjoint(map(type, items)):
+            for item in items:
+                if type(item) in _MAY_HOLD_VIEWS:
+                    if type(item) is dict:
+                        waiting += item, item.values()
+                    elif type(item) is list:
+                        waiting.append(item)
+                    else:
+                        return True
+    return False
+
+
+def _size(value: Any) -> int:
+    kind = value.__class__
+    if kind is bytes or kind is bytearray:
         return len(value)
-    if not hasattr(type(value), "nbytes"):  # check the class, because a ref treats any attribute as a message
-        return 0
-    size: object = cast("Any", value).nbytes  # a memoryview or numpy array
-    return size if isinstance(size, int) else 0
+    return value.nbytes if kind is memoryview or kind.__name__ == "ndarray" else 0
 
 
 def snapshot(data: memoryview) -> memoryview:

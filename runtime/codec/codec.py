@@ -23,7 +23,7 @@ import functools
 import operator
 import uuid
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from types import FunctionType
@@ -38,13 +38,14 @@ from ringcast.logger import get_logger
 from ...actors.naming import adopted_names
 from ...actors.props import Props
 from ...discovery.msgpack_check import LEVELS
-from . import extensions, pickles
+from . import constants, extensions, pickles
 from .adapters import DumpedField, adapter_of, declares_fields, with_dumped_fields
 from .bounds import Bounds
 from .buffers import (
     OUT_OF_BAND,
     has_large_buffer,
     has_large_bytes,
+    has_view,
     snapshot,
     take_apart_buffer,
 )
@@ -142,6 +143,7 @@ class Codec(Decoder):
             Digest: (Code.MEMORYVIEW, digest_parts),
             DumpedField: (Code.FIELD, DumpedField.parts),
         }
+        self._constants: dict[type, tuple[Callable[[Any], Hashable], dict[Hashable, object]] | None] = {}
         self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
         self._with_scripts: dict[bool, Codec] = {}
         self._copiers: dict[type, Callable[[Any], object]] = {datetime: self._copied_time, time: self._copied_time}
@@ -223,8 +225,8 @@ class Codec(Decoder):
             self._check_large(frame, data)
             if len(data) > _PACKER_BUFFER_MAX:
                 self._pack = self._packer()  # a Packer keeps the largest buffer that it ever needed
-        if (_BIN_8 in data or _BIN_16 in data or _BIN_32 in data) and (plain := self._plain(frame)) is not frame:
-            return self._pack_plain(plain)
+        if (_BIN_8 in data or _BIN_16 in data or _BIN_32 in data) and has_view(frame):
+            return self._pack_plain(self._plain(frame))
         return data
 
     def _pack_plain(self, plain: object) -> bytes:
@@ -440,7 +442,7 @@ class Codec(Decoder):
 
     def _copied_time(self, value: datetime | time) -> object:
         zone = type(value.tzinfo)
-        return value if zone in _FIXED_ZONES or zone.__module__.startswith("pydantic_core") else self._repacked(value)
+        return value if zone in _FIXED_ZONES or constants.is_parsed_zone(zone) else self._repacked(value)
 
     def explain(self, value: object, root: str) -> CodecError:
         """Return an error that says which part of `value` cannot be serialized, and why.
@@ -503,7 +505,29 @@ class Codec(Decoder):
         return cast("Callable[[object], bytes]", packer.pack)
 
     def _encode(self, value: object) -> object:
-        """Encode a value that msgpack lacks as an extension, using the packer of the next nesting level."""
+        """Return the extension for a value that msgpack lacks."""
+        try:
+            remembered = self._constants[type(value)]
+        except KeyError:
+            remembered = self._constants_of(type(value))
+        if remembered is None or self._depth >= _DEPTH_CHECK_AT or (key := remembered[0](value)) is None:
+            return self._extension(value)
+        table = remembered[1]
+        extension: Any = table.get(key)
+        if extension is None and len((extension := self._extension(value))[1]) <= constants.PAYLOAD_MAX:
+            if len(table) >= constants.REMEMBERED_MAX:
+                table.clear()
+            table[key] = extension
+        return extension
+
+    def _constants_of(self, cls: type) -> tuple[Callable[[Any], Hashable], dict[Hashable, object]] | None:
+        key = None if self._defines and self._defines(cls) else constants.key_function(cls)
+        if cls in self._take_apart or constants.is_parsed_zone(cls):  # pickled classes are not kept alive
+            self._constants[cls] = key and (key, {})
+        return self._constants.get(cls)
+
+    def _extension(self, value: Any) -> Any:
+        """Encode a value as an extension, using the packer of the next nesting level."""
         depth = self._depth
         if depth == len(self._packers):
             if depth == MAX_DEPTH:
@@ -534,11 +558,10 @@ class Codec(Decoder):
                 data = pack(self._plain(parts))
             else:
                 data = pack(parts)
-                if _BIN_8 in data or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data)):
-                    plain = self._plain(parts)
-                    if plain is not parts:
-                        self._defined.clear()  # the discarded bytes may have held a definition
-                        data = pack(plain)
+                may_have_bytes = _BIN_8 in data or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data))
+                if may_have_bytes and has_view(parts):
+                    self._defined.clear()  # the discarded bytes may have held a definition
+                    data = pack(self._plain(parts))
         finally:
             self._depth = depth
         if len(data) > LEVELS:

@@ -24,7 +24,7 @@ from ringcast.errors import CodecError
 
 from ...actors.naming import wire_name
 from ...discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
-from . import extensions, pickles
+from . import constants, extensions, pickles
 from .adapters import DumpedField, declares_fields, load_field, put_together_adapted
 from .bounds import Bounds
 from .buffers import (
@@ -102,6 +102,7 @@ class Decoder:
         self._constructs = bounds.is_for_own_classes  # whether records pass through their constructors
         self._hook: Callable[[int, bytes], object] = self._decode  # msgpack's `ext_hook`; see `_sparing`
         self._undecoded: list[Undecoded] | None = None  # during a sparing pass, those of the open extensions
+        self._constants: dict[int, dict[bytes, Callable[[], object]]] = {code: {} for code in constants.CODES}
         self._received: Sequence[Buffer] = ()
         self._put_together: dict[int, Callable[[Any], object]] = {
             **extensions.PUT_TOGETHER,
@@ -280,6 +281,9 @@ class Decoder:
         """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
             return None
+        remembered = self._constants.get(code)
+        if remembered is not None and len(data) <= constants.PAYLOAD_MAX and (make := remembered.get(data)):
+            return make()
         depth, size = self._decode_depth, len(data)
         allowed = self._nested_left if depth else size * NESTED_FACTOR + NESTED_BYTES
         self._decode_depth, self._nested_left = depth + 1, allowed - size
@@ -297,11 +301,18 @@ class Decoder:
                 raise CodecError(
                     f"a value of extension {_code_name(code)} has a payload of the wrong type, {type(parts).__name__}"
                 )
-            return self._put_together[code](parts)
+            value = self._put_together[code](parts)
+            if remembered is not None and size <= constants.PAYLOAD_MAX and self._is_lasting(code, parts):
+                constants.remember(remembered, data, value)
+            return value
         except Exception as error:
             return self._failed(code, parts, error)
         finally:
             self._decode_depth, self._nested_left = depth, allowed
+
+    def _is_lasting(self, code: int, parts: Any) -> bool:
+        """Return whether an extension will always decode alike. The class of another process's script can change."""
+        return self._is_for_members and (code != Code.ENUM or self._classes.is_settled(parts[0]))
 
     def _decode_again(self, code: int, data: bytes) -> object:
         """Make the sparing pass over an outermost extension of a message, in which something has failed."""

@@ -94,7 +94,12 @@ INT_BYTES_MAX = 65536
 EXPONENT_MAX = 999_999
 """The largest exponent of a Decimal, which is that of Python's default context."""
 
+_DECIMALS = decimal.Context(traps=[decimal.InvalidOperation], capitals=1)
+"""For conversions, which never round. Without it `decimal` sets a context variable, which costs a turn its task."""
+
 _ZONE_KEY = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
+
+_SAFETY = uuid.SafeUUID.unknown
 
 _PATHS = {
     "Path": pathlib.Path,
@@ -137,6 +142,16 @@ def _checked_decimal(value: decimal.Decimal) -> decimal.Decimal:
     if value.is_finite() and value and abs(value.adjusted()) > EXPONENT_MAX:
         raise CodecError(f"a Decimal of exponent {value.adjusted()} cannot travel, at most {EXPONENT_MAX}")
     return value
+
+
+def _uuid(parts: bytes) -> uuid.UUID:
+    """Return ``UUID(bytes=parts)`` in a third of the time."""
+    if len(parts) != 16:
+        raise ValueError("a UUID has 16 bytes")
+    made = object.__new__(uuid.UUID)
+    object.__setattr__(made, "int", int.from_bytes(parts))
+    object.__setattr__(made, "is_safe", _SAFETY)
+    return made
 
 
 def _time_parts(t: datetime.time) -> list[object]:
@@ -197,7 +212,7 @@ OF_TYPE: MappingProxyType[type, TakeApart] = MappingProxyType(
         datetime.timezone: (Code.TIMEZONE, _timezone_parts),
         zoneinfo.ZoneInfo: (Code.ZONE, _zone_key),
         uuid.UUID: (Code.UUID, lambda v: v.bytes),
-        decimal.Decimal: (Code.DECIMAL, lambda v: str(_checked_decimal(v))),
+        decimal.Decimal: (Code.DECIMAL, lambda v: _DECIMALS.to_sci_string(_checked_decimal(v))),
         range: (Code.RANGE, lambda v: [v.start, v.stop, v.step]),
         slice: (Code.SLICE, lambda v: [v.start, v.stop, v.step]),
         type(pathlib.Path()): (Code.PATH, lambda v: ["Path", str(v)]),
@@ -229,8 +244,8 @@ PUT_TOGETHER: MappingProxyType[int, Callable[[Any], object]] = MappingProxyType(
         Code.TIMEDELTA: lambda parts: datetime.timedelta(*parts),
         Code.TIMEZONE: lambda parts: datetime.timezone(*parts),
         Code.ZONE: _zone,
-        Code.UUID: lambda parts: uuid.UUID(bytes=parts),
-        Code.DECIMAL: lambda parts: _checked_decimal(decimal.Decimal(parts)),
+        Code.UUID: _uuid,
+        Code.DECIMAL: lambda parts: _checked_decimal(decimal.Decimal(parts, _DECIMALS)),
         Code.RANGE: lambda parts: range(*parts),
         Code.SLICE: lambda parts: slice(*parts),
         Code.PATH: lambda parts: _PATHS[parts[0]](parts[1]),

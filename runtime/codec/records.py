@@ -214,7 +214,7 @@ def content_of(cls: type[Any]) -> TakeApart | None:
         by_value = issubclass(cls, enum.Flag)  # flag combinations have no names
         return Code.ENUM, operator.attrgetter("value") if by_value else _member_content
     if derives(cls, "pydantic", "BaseModel"):
-        return Code.MODEL, lambda value: value.__getstate__()
+        return Code.MODEL, cls.__getstate__
     if derives(cls, "msgspec", "Struct"):
         return Code.STRUCT, _struct_content
     if is_namedtuple(cls):
