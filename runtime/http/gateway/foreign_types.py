@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Callable
-from functools import partial
-from typing import Any, NamedTuple, cast
+from functools import cache, partial
+from typing import Any, NamedTuple, cast, get_type_hints
+
+from pydantic import PydanticUserError, TypeAdapter
+
+from ...codec.registered import Registration, registered
 
 
 class ForeignType(NamedTuple):
@@ -23,12 +28,25 @@ class ForeignType(NamedTuple):
 
 
 def foreign_type(cls: type) -> ForeignType | None:
-    """Return the JSON form of a msgspec struct, or None for any other class."""
+    """Return the JSON form of a registered class or a msgspec struct, or None for any other class."""
+    if (registration := registered(cls)) is not None:
+        return _of_registration(registration)
     msgspec: Any = sys.modules.get("msgspec")
     if msgspec is not None and issubclass(cls, msgspec.Struct):
         load = partial(msgspec.json.decode, type=cls)
         return ForeignType(load, msgspec.to_builtins, lambda: _self_contained(msgspec.json.schema(cls)))
     return None
+
+
+@cache
+def _of_registration(registration: Registration) -> ForeignType:
+    """Read and write what `dump` returns. If its type is known, `load` gets that type, as it does from the codec."""
+    dump, dumped = registration.dump, TypeAdapter[Any](Any)
+    with contextlib.suppress(TypeError, NameError, PydanticUserError):
+        dumped = TypeAdapter[Any](dump if isinstance(dump, type) else get_type_hints(dump).get("return", Any))
+    return ForeignType(
+        lambda text: registration.load(dumped.validate_json(text)), dump, lambda: _self_contained(dumped.json_schema())
+    )
 
 
 def _self_contained(schema: dict[str, Any]) -> dict[str, Any]:

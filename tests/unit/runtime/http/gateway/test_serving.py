@@ -5,8 +5,6 @@ import json
 import logging
 import traceback
 from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any
 
 import pytest
 import uvicorn
@@ -17,11 +15,12 @@ from starlette.types import Receive, Scope, Send
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Client, DurableActor, Node, StoreError, handler, tell
 from ringcast.http import gateway, operations
 from ringcast.logger import recent_warnings
+from ringcast.runtime.durable.state_format import StateForm
 from ringcast.runtime.http.gateway import events
 from ringcast.runtime.http.gateway.problems import problem_of
 from ringcast.runtime.http.ports import listen
 from tests.unit.runtime.http.gateway.shop import TELL, Cart, Depot, browser, problem, shop_gateway
-from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, new_cluster, raised
+from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
 
 
 def look_up(text: str) -> int:
@@ -45,6 +44,11 @@ class Clerk(Actor, expose=True):
 
     async def broken(self) -> AsyncIterator[int]:
         yield look_up("rice")
+
+
+class Ledger(DurableActor[list[int]], expose=True):
+    async def add(self) -> None:
+        self.state.append(1)
 
 
 def functions(record: logging.LogRecord) -> list[str]:
@@ -89,25 +93,12 @@ def test_a_store_outage_is_503_if_a_retry_is_safe() -> None:
     assert found == [503, 503, 502]
 
 
-async def test_state_that_does_not_load_is_no_outage(tmp_path: Path) -> None:
-    class Before(DurableActor[list[int]], name="serving.Changed"):
-        async def add(self) -> None:
-            self.state.append(1)
-
-    store, cluster = f"sqlite:///{tmp_path}/state.db", new_cluster()
-    async with Node(cluster=cluster, discovery=[], store=store) as node:
-        await node.ref(Before, "a").add()
-
-    class After(DurableActor[list[int]], name="serving.Changed", expose=True):
-        schema = 2
-
-        def migrate(self, old: Any, schema: int) -> list[int]:
-            raise ValueError("a bug")
-
-        async def add(self) -> None: ...
-
-    async with Node(cluster=cluster, discovery=[], store=store) as node, browser(app=gateway(node, [After])) as web:
-        problem(await web.post("/serving.Changed/a/add"), 500)
+async def test_state_that_does_not_load_is_no_outage(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with browser(app=gateway(here.node, [Ledger])) as web:
+        assert (await web.post("/Ledger/a/add")).status_code == 204
+        await here.node.stop(here.node.ref(Ledger, "a"))
+        monkeypatch.setattr(StateForm, "_loaded", None)
+        problem(await web.post("/Ledger/a/add"), 500)
 
 
 @pytest.mark.parametrize("is_client", [False, True])
