@@ -77,7 +77,7 @@ class Seals:
         return self._codec.pack(value)
 
     def arguments(self, sealed: bytes, *, is_validated: bool = False) -> tuple[list[Any], dict[str, Any]]:
-        """Unpack the positional and keyword arguments of a call.
+        """Unpack the positional and keyword arguments of a call. Validated records skip their constructors.
 
         Raises:
             CodecError: If they are undecodable or malformed.

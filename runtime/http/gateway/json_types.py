@@ -45,8 +45,7 @@ _DESCRIBE = "ringcast"
 _NOT_SCHEMAS = frozenset({"config", "default", "expected", "members", "metadata", "serialization"})
 _COLLECTIONS = frozenset({"dict", "frozenset", "list", "set", "tuple"})
 _RECORDS = frozenset({"dataclass", "model", "typed-dict"})
-_RUN_CODE = ("function-", "is-instance", "set", "frozenset")
-"""The order of a set depends on the process."""
+_RUN_CODE = ("function-", "is-instance")
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 
 

@@ -141,7 +141,7 @@ def _sealed(parts: Gateway, invocation: Invocation) -> bytes:
         sealed = parts.seals.seal([list(invocation.args), invocation.kwargs])
         if not SCALARS.issuperset(map(type, (*invocation.args, *invocation.kwargs.values()))):
             _check_values(sealed, parts.config)
-            parts.seals.arguments(sealed)
+            parts.seals.arguments(sealed, is_validated=True)
     except CodecError as error:
         raise WrongArguments(f"the arguments cannot be sent: {error}", certainty=NOT_SENT) from None
     return sealed

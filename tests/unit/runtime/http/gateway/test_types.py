@@ -7,15 +7,18 @@ import tracemalloc
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from decimal import Decimal
+from ipaddress import IPv4Address
 from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import httpx
 import msgspec
 import pytest
-from pydantic import Base64Bytes, BaseModel, Field, create_model
+from pydantic import Base64Bytes, BaseModel, Field, HttpUrl, SecretStr, create_model, field_validator
 from typing_extensions import TypedDict
 
+import ringcast
 from ringcast import Actor, DurableActor, Node, handler
 from ringcast.http import gateway
 from tests.unit.runtime.http.gateway.shop import browser, problem
@@ -62,6 +65,44 @@ Wide: Any = create_model("Wide", __module__=__name__, **dict[str, Any]({f"f{n}":
 
 class Sheet(BaseModel):
     rows: list[Wide]
+
+
+class Money:
+    def __init__(self, text: str) -> None:
+        self.amount = Decimal(text)
+
+    def __str__(self) -> str:
+        return str(self.amount)
+
+
+ringcast.register(Money, name="types.Money", dump=str, load=Money)
+
+
+class Offer(BaseModel, arbitrary_types_allowed=True):
+    site: HttpUrl
+    password: SecretStr
+    tags: list[str]
+    cents: int
+    price: Money
+
+    @field_validator("tags", mode="before")
+    @classmethod
+    def split(cls, text: str) -> list[str]:
+        return text.split(",")
+
+    @field_validator("cents")
+    @classmethod
+    def from_euros(cls, euros: int) -> int:
+        return euros * 100
+
+
+class Shop(Actor, expose=True):
+    async def offer(self, offer: Offer, host: IPv4Address, page: HttpUrl, at: datetime) -> tuple[Offer, list[Any]]:
+        return offer, [offer.password.get_secret_value(), host.is_loopback, page.host, at]
+
+    @handler(read_only=True)
+    async def double(self, price: Money) -> list[Money | None]:
+        return [Money(str(price.amount * 2)), None]
 
 
 class Desk(Actor, expose=True):
@@ -121,6 +162,25 @@ async def test_bytes_are_encoded_once_in_the_alphabet_that_the_schema_names(web:
     schemas = (await web.get("/openapi.json")).json()["components"]["schemas"]
     assert schemas["Desk_raw"]["properties"]["data"]["contentEncoding"] == "base64"
     assert "contentEncoding" not in schemas["File"]["properties"]["text"]
+
+
+async def test_what_validation_makes_reaches_the_handler_validated_once(place: Place) -> None:
+    offer = {"site": "https://a.example/", "password": "b", "tags": "x,y", "cents": 2, "price": "1.50"}
+    body = {"offer": offer, "host": "127.0.0.1", "page": "https://b.example", "at": "2030-01-02T03:04:05+02:00"}
+    async with browser(app=gateway(place.node, [Shop])) as web:
+        assert (await web.post("/Shop/a/offer", json=body)).json() == [
+            offer | {"password": "**********", "tags": ["x", "y"], "cents": 200},
+            ["b", True, "b.example", body["at"]],
+        ]
+
+
+async def test_a_registered_type_is_what_its_dump_returns(place: Place) -> None:
+    async with browser(app=gateway(place.node, [Shop])) as web:
+        assert (await web.get("/Shop/a/double?price=1.50")).json() == ["3.00", None]
+        for wrong in ("much", 1.5, ["1"]):
+            assert "not a valid Money" in problem(await web.post("/Shop/a/double", json={"price": wrong}), 422)
+        schemas = (await web.get("/openapi.json")).json()["components"]["schemas"]
+    assert schemas["Shop_double"]["properties"]["price"]["type"] == "string"
 
 
 async def test_field_works_as_a_default_and_with_an_alias(web: httpx.AsyncClient) -> None:
