@@ -422,7 +422,8 @@ class Uplink:
         self.connect()
 
     async def flushed(self) -> None:
-        """Wait up to `FLUSH_TIMEOUT` seconds for large messages to be sent."""
+        """Write what is queued, and wait up to `FLUSH_TIMEOUT` seconds for large messages to be sent."""
+        self.gateway.flush()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_TIMEOUT):
                 while self.gateway.owes:  # noqa: ASYNC110

@@ -1,0 +1,390 @@
+"""`connect`: calls actors from code without asyncio, such as Django and Flask views and scripts.
+
+A `BlockingClient` runs an ordinary `Client` on a thread of its own, and hands each call to that thread's loop.
+
+A `Client` starts once and belongs to one process, so it is replaced after a failed start and in a forked child. Refs
+and handles of shared objects must outlast that. They are therefore made by a client that never starts, and serve only
+as descriptions: each call makes their equal on the client that is connected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import copy
+import os
+import threading
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+from contextvars import Context, copy_context
+from functools import partial
+from types import TracebackType
+from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overload
+
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, Unreachable
+
+from ...actors.keys import ActorKey
+from ...actors.props import ActorT
+from ...actors.queues import QueueAccess
+from ...actors.ref import ActorRef
+from ...actors.topics import TopicAccess
+from ...actors.turn import current_turn
+from ...actors.verbs import message_parts, tell
+from ...discovery.forks import notify_after_fork
+from ...discovery.sources.dns import Dns
+from ...discovery.threads import LoopThread
+from .client import Client
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_BLOCKED_LOOP = (
+    "This call blocked a running event loop. A node in that loop cannot answer meanwhile: in async code use "
+    "`await ref.method(…)` with a Node or Client, or `await asyncio.to_thread(client.call, …)`."
+)
+
+_inherited: list[_Session] = []
+"""The parent's sessions in a forked child. They are kept, because collecting them would run their tasks' cleanup."""
+
+
+class BlockingClient(TopicAccess, QueueAccess):
+    """Calls a cluster's actors and waits for their replies, without asyncio. Get one from `connect`.
+
+    All threads may use it at once, and share one connection. A forked child makes its own at its first call. The
+    connection is closed when the program ends, or earlier by `close` or the end of a ``with`` block.
+    """
+
+    def __init__(self, new_client: Callable[[], Client]) -> None:
+        """Connect nothing yet. `new_client` returns a new, unstarted `Client` each time."""
+        self._new_client = new_client
+        self._model = new_client()
+        self._model._router.stopped = (
+            "what ringcast.connect() has made cannot be awaited: give the method and its arguments to the client, as "
+            "in client.call(cart.add, 'tea')"
+        )
+        self._recipes: weakref.WeakKeyDictionary[object, Callable[[Client], object]] = weakref.WeakKeyDictionary()
+        """For each handle of a shared object, the function that opens it on another client."""
+        self._lock = threading.Lock()
+        self._session: _Session | None = None
+        self._is_closed = False
+        notify_after_fork(self)
+
+    @overload
+    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT: ...
+    @overload
+    def ref(self, cls: str, key: ActorKey) -> Any: ...
+    def ref(self, cls: type[ActorT] | str, key: ActorKey) -> ActorT | Any:
+        """Return a ref whose methods can be given to `call`, `tell` and `stream`; see `Client.ref`."""
+        return self._model.ref(cls, key)
+
+    def call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Ask an actor and return its reply: ``total = shop.call(cart.add, "tea")``.
+
+        `method` may also be that of a queue or topic of this client, such as ``mails.put``. Ctrl-C cancels the call.
+
+        Raises:
+            CallError: As an awaited call does. The handler's own exception is raised as it is.
+            HandshakeRefused: If every node refuses this client.
+            TypeError: If `method` is no method of a ref, or streams.
+        """
+        handle = getattr(method, "__self__", None)
+        if handle is not None and not isinstance(handle, ActorRef) and (recipe := self._recipe_of(handle)):
+            session = self._current()
+            return session.run(lambda _: session.method_of(handle, recipe, method.__name__)(*args, **kwargs))
+        bind = _binder(method, "call", streams=False)
+        return self._current().run(lambda client: bind(client)(*args, **kwargs))
+
+    def tell(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Send a one-way message, and return when it is on its way: ``shop.tell(cart.add, "tea")``; see `tell`."""
+        bind = _binder(method, "tell", streams=False)
+
+        async def send(client: Client) -> None:
+            await tell(bind(client), *args, **kwargs)
+            await client._uplink.flushed()  # the process may end at once, with `os._exit`
+
+        self._current().run(send)
+
+    def stream(
+        self, method: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Generator[R, None, None]:
+        """Iterate over a streamed reply: ``for token in shop.stream(chat.reply, "hello")``.
+
+        The request is sent when the first item is wanted. Closing or dropping the iterator ends the stream.
+        """
+        bind = _binder(method, "stream", streams=True)
+        return self._items(lambda client: bind(client)(*args, **kwargs), copy_context())
+
+    def _items(self, begin: Callable[[Client], AsyncIterator[R]], context: Context) -> Generator[R, None, None]:
+        session, reader = self._current(), _Reader(begin)
+        try:
+            while item := session.run(reader.next, context.copy()):
+                yield item[0]
+        finally:
+            session.start(reader.close)  # without waiting: the garbage collector may do this on the session's thread
+
+    def close(self) -> None:
+        """Disconnect, after the node has read all tells. Running and later calls raise `NodeStopped`."""
+        with self._lock:
+            session, self._session, self._is_closed = self._session, None, True
+        if session is not None:
+            atexit.unregister(self.close)
+            session.close()
+
+    def forked(self) -> None:
+        """Leave the connection to the parent. Called automatically in a forked child."""
+        self._lock = threading.Lock()  # a thread that does not exist here may hold the old one
+        session, self._session = self._session, None
+        if session is not None:
+            session.forked()
+            _inherited.append(session)
+
+    def __enter__(self) -> Self:
+        """Return the client. It connects at its first call."""
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        """Disconnect."""
+        self.close()
+
+    def __reduce__(self) -> NoReturn:
+        """Raise `TypeError`: a client cannot be pickled."""
+        raise TypeError("a client cannot be pickled; call ringcast.connect() at import, in the module that uses it")
+
+    def __repr__(self) -> str:
+        """Show the client's name and connection state."""
+        node = None if self._session is None else self._session.node
+        state = "closed" if self._is_closed else "not connected" if node is None else f"connected to node {node}"
+        return f"<BlockingClient {self._model.name}, {state}>"
+
+    def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        handle = self._model._open(what, *args, **options)
+        self._recipes[handle] = lambda client: client._open(what, *args, **options)
+        return handle
+
+    def _recipe_of(self, handle: object) -> Callable[[Client], object] | None:
+        with contextlib.suppress(TypeError):  # not hashable, so none of ours
+            return self._recipes.get(handle)
+        return None
+
+    def _current(self) -> _Session:
+        if (session := self._session) is not None:
+            return session
+        with self._lock:
+            if self._is_closed:
+                raise NodeStopped(
+                    f"client {self._model.name} was closed: connect() makes a new one", certainty=NOT_SENT
+                )
+            if self._session is None:
+                self._session = _Session(self._new_client, self._model.name)
+                atexit.register(self.close)
+            return self._session
+
+
+def _binder(method: object, verb: str, *, streams: bool) -> Callable[[Client], Any]:
+    """Return a function that gives the same method of the same actor, for calls through a client.
+
+    Raises:
+        TypeError: If `method` is not a message of a ref, or does not fit `streams`.
+    """
+    ref, message = message_parts(method, verb)
+    if message.streams != streams:
+        does = "streams its reply: iterate over client.stream" if message.streams else "has one reply: use client.call"
+        raise TypeError(f"{message.name} {does}(ref.{message.name}, …)")
+
+    def bind(client: Client) -> Any:
+        if ref._actor_type is not None:
+            client._kinds.of(ref._actor_type)
+        return getattr(type(ref)(client._router, ref._type_name, ref._key, ref._node, ref._options), message.name)
+
+    return bind
+
+
+class _Reader(Generic[R]):
+    """One stream, on the session's thread."""
+
+    def __init__(self, begin: Callable[[Client], AsyncIterator[R]]) -> None:
+        self._begin = begin
+        self._items: AsyncIterator[R] | None = None
+
+    async def next(self, client: Client) -> tuple[R] | tuple[()]:
+        if self._items is None:
+            self._items = self._begin(client)
+        try:
+            return (await anext(self._items),)
+        except StopAsyncIteration:
+            return ()
+
+    async def close(self) -> None:
+        if self._items is not None:
+            await cast("Any", self._items).aclose()
+
+
+class _Outcome:
+    """What a waiting thread gets from the session's thread. A bare lock is the quickest way to wake it."""
+
+    __slots__ = ("error", "ready", "task", "value")
+
+    def __init__(self) -> None:
+        self.value: Any = None
+        self.error: BaseException | None = None
+        self.task: asyncio.Task[None] | None = None
+        self.ready = threading.Lock()
+        self.ready.acquire()
+
+    def cancel(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
+
+
+class _Session:
+    """The thread and the connected client of one `BlockingClient` in one process."""
+
+    def __init__(self, new_client: Callable[[], Client], name: str) -> None:
+        self._new_client = new_client
+        self._name = name
+        self._client: Client | None = None
+        self._connecting: asyncio.Task[Client] | None = None
+        self._handles: weakref.WeakKeyDictionary[object, object] = weakref.WeakKeyDictionary()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._waiting: set[_Outcome] = set()
+        self._closing = asyncio.Event()
+        self._why_ended: str | None = None
+        self._thread = LoopThread(f"ringcast client {name}", self._serve, self._ended)
+        self._thread.start()
+
+    @property
+    def node(self) -> str | None:
+        return None if self._client is None else self._client.node
+
+    # ---- on the callers' threads ---------------------------------------------------------------------
+
+    def run(self, work: Callable[[Client], Awaitable[R]], context: Context | None = None) -> R:
+        """Await ``work(client)`` on the session's thread, in `context` or a copy of this one, and return the result."""
+        blocked = asyncio._get_running_loop()
+        if blocked is self._thread.loop:
+            raise RuntimeError("a blocking call was made while a reply was decoded, and would wait for itself")
+        outcome = _Outcome()
+        self._waiting.add(outcome)  # before the check: `_ended` either finds it, or has set its reason
+        try:
+            if self._why_ended is not None:
+                raise NodeStopped(self._why_ended, certainty=NOT_SENT)
+            self._thread.call(self._begin, work, outcome, context or copy_context())
+            outcome.ready.acquire()
+        except BaseException:  # Ctrl-C
+            self._waiting.discard(outcome)
+            self._thread.call(outcome.cancel)
+            raise
+        if outcome.error is None:
+            return cast(R, outcome.value)
+        if blocked is not None and isinstance(outcome.error, (CallTimeout, Unreachable)):
+            outcome.error.add_note(_BLOCKED_LOOP)
+        try:
+            raise outcome.error
+        finally:
+            outcome.error = None  # or the error and this frame would keep each other alive
+
+    def start(self, work: Callable[[], Any]) -> None:
+        """Run the coroutine ``work()`` on the session's thread, without waiting."""
+        if self._why_ended is None:
+            self._thread.call(lambda: self._keep(self._thread.loop.create_task(work())))
+
+    def close(self) -> None:
+        self._thread.call(self._closing.set)
+        self._thread.join()
+
+    def forked(self) -> None:
+        self._why_ended = f"this stream was begun before process {os.getpid()} was forked, and belongs to its parent"
+        self._thread.forked()
+
+    # ---- on the session's thread ---------------------------------------------------------------------
+
+    def method_of(self, handle: object, recipe: Callable[[Client], object], name: str) -> Any:
+        """Return a method of the connected client's handle to the same shared object."""
+        assert self._client is not None, "work begins when the client is connected"
+        if handle not in self._handles:
+            self._handles[handle] = recipe(self._client)
+        return getattr(self._handles[handle], name)
+
+    def _begin(self, work: Callable[[Client], Awaitable[object]], outcome: _Outcome, context: Context) -> None:
+        outcome.task = self._thread.loop.create_task(self._do(work, outcome), context=context)
+
+    def _keep(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _do(self, work: Callable[[Client], Awaitable[object]], outcome: _Outcome) -> None:
+        current_turn.set(None)  # a handler's `asyncio.to_thread` passes its turn on, which belongs to another loop
+        try:
+            outcome.value = await work(self._client or await self._connected())
+        except asyncio.CancelledError:  # or by Ctrl-C, but then nobody waits
+            outcome.error = NodeStopped(f"client {self._name} was closed", certainty=MAYBE_EXECUTED)
+            raise
+        except BaseException as error:
+            outcome.error = error
+        finally:
+            self._waiting.discard(outcome)
+            outcome.ready.release()
+
+    async def _connected(self) -> Client:
+        """Connect. Calls that arrive meanwhile share the attempt, and a call after a failure makes a new one."""
+        if self._connecting is None or self._connecting.done():
+            self._connecting = self._thread.loop.create_task(self._connect(), context=Context())
+        await asyncio.wait([attempt := self._connecting])
+        if (error := attempt.exception()) is not None:
+            raise copy.copy(error)  # each thread adds its own traceback
+        return attempt.result()
+
+    async def _connect(self) -> Client:
+        client = self._new_client()
+        await client.start()
+        self._client = client
+        return client
+
+    async def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        await self._closing.wait()
+        if self._client is not None:
+            await self._client.close()
+
+    def _ended(self, error: BaseException | None) -> None:
+        self._why_ended = f"client {self._name} " + ("was closed" if error is None else f"has failed: {error!r}")
+        for outcome in self._waiting.copy():
+            outcome.error = NodeStopped(self._why_ended, certainty=MAYBE_EXECUTED)
+            outcome.ready.release()
+
+
+def _with_parameters_of(_: Callable[P, object]) -> Callable[[Callable[..., R]], Callable[P, R]]:
+    """Return a decorator that tells type checkers to check a function's arguments like those of another."""
+    return lambda function: function
+
+
+@_with_parameters_of(Client)
+def connect(nodes: Any = None, **options: Any) -> BlockingClient:
+    """Return a client for code without asyncio. It connects at its first call, so it may be made at import.
+
+    Example::
+
+        shop = ringcast.connect(["10.0.0.5:7400"], credential="web.credential")
+        total = shop.call(shop.ref(Cart, "ann").add, "tea")
+
+    Args:
+        nodes: See `Client`.
+        options: The other arguments of `Client`.
+
+    Raises:
+        ConfigError: If an option is invalid, or the credential or secret cannot be used.
+    """
+    return BlockingClient(partial(_new_client, nodes, options))
+
+
+def _new_client(nodes: Any, options: dict[str, Any]) -> Client:
+    if isinstance(nodes, (list, tuple)):
+        return Client([_unused(place) for place in cast("Sequence[Any]", nodes)], **options)
+    return Client(_unused(nodes), **options)
+
+
+def _unused(place: Any) -> Any:
+    """Return a copy of a source that keeps state while it runs."""
+    return copy.deepcopy(place) if isinstance(place, Dns) else place
