@@ -7,17 +7,20 @@ in a script that imports itself, and by a class that was sent by value.
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable, Collection, Iterable
-from typing import Any, NewType, NoReturn, TypeVar, cast
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Any, NewType, NoReturn, TypeVar, cast
 
 from ringcast.errors import ConfigError
 
 from .naming import MAIN_MODULES, main_module_name
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
 T = TypeVar("T")
 
 
-def provided(key: type[T] | Callable[..., T], /) -> T:
+def provided(key: TypeForm[T], /) -> T:
     """Declare an attribute that the node supplies: ``db = provided(AsyncEngine)`` in the body of an actor class.
 
     The attribute can be read from ``__init__`` on. All actors of a node share the one value that the node's provider
@@ -53,8 +56,9 @@ class _Dependency:
     def __get__(self, actor: Any, owner: type | None = None) -> object:
         if actor is None:
             return self
-        if self._attribute in vars(actor):
-            return vars(actor)[self._attribute]
+        own: dict[str, object] = vars(actor)
+        if self._attribute in own:
+            return own[self._attribute]
         try:
             return actor.context._activation.provided[self._name]
         except KeyError:

@@ -107,9 +107,11 @@ def _bind_both(family: socket.AddressFamily, host: str, port: int) -> Bound:
         tcp = undo.enter_context(socket.socket(family, socket.SOCK_STREAM))
         # Allows binding while old connections are in TIME_WAIT; it does not allow a second listener.
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        udp = undo.enter_context(socket.socket(family, socket.SOCK_DGRAM))
+        for one in (tcp, udp) if host == "::" else ():  # IPv4 too, whatever the system's default
+            one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         tcp.bind((host, port))
         port = int(tcp.getsockname()[1])
-        udp = undo.enter_context(socket.socket(family, socket.SOCK_DGRAM))
         udp.bind((host, port))
         tcp.listen(_BACKLOG)
         tcp.setblocking(False)

@@ -15,7 +15,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from types import ModuleType, TracebackType
-from typing import Any, Never, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Never, NoReturn, Self, TypeVar, cast
 
 from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
@@ -58,12 +58,16 @@ from ..tasks.api import TaskMethods
 from ..tasks.dispatcher import Dispatcher
 from .assembly import Parts, new_router
 from .cluster_events import ClusterEvents
+from .config_variable import config_from_environment
 from .control import Control
 from .options import hosted, http_option, options, store_option
 from .pending_work import reporting_pending_work
 from .providers import Providers, checked_providers
 from .rerun import renewed, reopened
 from .watchdog import Watchdog
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 A = TypeVar("A")
 
@@ -136,8 +140,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             discovery: How to find other nodes: a list of `Zeroconf` (the default), `Seeds` and `Dns` sources. ``[]``
                 turns discovery off.
             hosts: The modules whose actor classes this node hosts. Defaults to all imported modules; ``[]`` hosts none.
+                With ``[]`` and ``NodeConfig(task_slots=0)``, the node does not count towards the cluster's majority.
             labels: Names and values that placement rules can match, such as ``{"gpu": "1"}``.
-            config: Timeouts, limits and other settings; see `NodeConfig`.
+            config: Timeouts, limits and other settings; see `NodeConfig`. Defaults to those in ``RINGCAST_CONFIG``.
             secret: The cluster's secret or a credential issued from it, as a file path, or the secret's bytes. Defaults
                 to the file in ``RINGCAST_SECRET_FILE``, or on the loopback to a secret generated for this user.
             tls: `Certificates` from your own certificate authority. By default, certificates are derived from the
@@ -196,7 +201,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._given_store = store
         self._store = store_option(store, self._options.cluster, self._options.is_local)
         self._trust = self._options.trust
-        self._config = config if config is not None else NodeConfig()
+        self._config = config if config is not None else config_from_environment()
         self._process = os.getpid()
         self.dead_letters = DeadLetters(self._config.dead_letters, self._trust.node_id)
         self._router = new_router(self._config)  # one object for all runs, because refs are bound to it
@@ -459,7 +464,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         else:  # the signal would kill a process that is no server, such as a test run
             self._log.critical("the node has ended, and every call will fail: start the application again")
 
-    def provided(self, key: type[A] | Callable[..., A], /) -> A:
+    def provided(self, key: TypeForm[A], /) -> A:
         """Return the value that this node's provider has made: ``engine = node.provided(AsyncEngine)``.
 
         It is the value that the node's actors get. A provider may use this to get the value of an earlier one.

@@ -62,7 +62,7 @@ class Providers:
         values: The values of the providers that are open, by the names of their types.
     """
 
-    def __init__(self, providers: Mapping[str, Provider], node_id: str, on_lost: Callable[[], None]) -> None:
+    def __init__(self, providers: Mapping[str, Provider], node_id: str, on_lost: Callable[[], object]) -> None:
         """Open nothing yet. `on_lost` is called if an open provider is cancelled, as by its own failing task group."""
         self.values: dict[str, object] = {}
         self._providers = providers
@@ -134,17 +134,17 @@ async def _opened(provider: Provider, stack: AsyncExitStack) -> object:
         call = contextlib.asynccontextmanager(provider)
     elif inspect.isgeneratorfunction(provider):
         call = contextlib.contextmanager(provider)
-    made = call()
+    made: object = call()
     if inspect.isawaitable(made) and not _is_context_manager(made):
         made = await made
-    if not _is_context_manager(made):
-        return made
-    if isinstance(made, AbstractAsyncContextManager):
-        value = await stack.enter_async_context(cast("AbstractAsyncContextManager[object]", made))
-    else:
-        value = stack.enter_context(made)
-    is_own_value = value is None and type(cast(object, made)).__module__ != "contextlib"
-    return cast(object, made) if is_own_value else value
+    return await _entered(made, stack) if _is_context_manager(made) else made
+
+
+async def _entered(manager: Any, stack: AsyncExitStack) -> object:
+    """Enter a context manager and return its value. An object that gives None when entered is its own value."""
+    is_async = hasattr(manager, "__aenter__")
+    value: object = await stack.enter_async_context(manager) if is_async else stack.enter_context(manager)
+    return manager if value is None and manager.__class__.__module__ != "contextlib" else value
 
 
 def _is_context_manager(value: object) -> bool:

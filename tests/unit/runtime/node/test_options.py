@@ -120,3 +120,9 @@ class TestTheSecretInTheEnvironment:
 def test_a_wrong_number_of_nodes_is_quoted_as_written() -> None:
     with pytest.raises(ConfigError, match="expect='two'"):
         options(None, None, None, None, None, None, environment={"RINGCAST_EXPECT": "two"})
+
+
+@pytest.mark.parametrize(("advertise", "listen"), [("fd00::7", "[::]:7400"), ("10.0.0.7", "0.0.0.0:7400")])
+def test_a_node_listens_on_all_addresses_of_the_family_that_it_advertises(advertise: str, listen: str) -> None:
+    secret = Secret((new_key(0),)).render().encode()
+    assert options(None, "0.0.0.0:7400", advertise, [], None, None, secret, environment={}).listen == listen

@@ -265,7 +265,7 @@ def test_wrong_providers_are_refused_when_the_node_is_made(provide: object, said
 
 def test_wrong_declarations_are_refused() -> None:
     with pytest.raises(TypeError, match="takes a class, a protocol or a NewType"):
-        provided(generated)
+        provided(generated)  # type: ignore[arg-type]
     with pytest.raises((TypeError, RuntimeError)) as caught:  # Python 3.11 wraps it
         type("Wrong", (Actor,), {"context": provided(Model)})
     assert "reserved" in str(caught.value.__cause__ or caught.value)
