@@ -27,8 +27,10 @@ class ForeignType(NamedTuple):
     describe: Callable[[], dict[str, Any]]
 
 
-def foreign_type(cls: type) -> ForeignType | None:
+def foreign_type(cls: object) -> ForeignType | None:
     """Return the JSON form of a registered class or a msgspec struct, or None for any other class."""
+    if not isinstance(cls, type):  # such as `typing.Sequence`
+        return None
     if (registration := registered(cls)) is not None:
         return _of_registration(registration)
     msgspec: Any = sys.modules.get("msgspec")
