@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_
 from .actor import Actor, ClassKeywords, forget_class
 from .methods import Method, method_of
 from .signatures import signature
+from .stored import declared_in
 
 __all__ = ["DurableActor"]
 
@@ -30,7 +31,8 @@ class DurableActor(Actor, Generic[S]):
 
     Each message is a transaction. When the handler returns, changed state is saved before the reply is sent. When the
     handler raises, the state rolls back to the last save. Tells, spawns and timers take effect only after the save.
-    Asks are sent immediately and are not rolled back.
+    Asks are sent immediately and are not rolled back. Data that grows belongs in a `stored_list` or `stored_dict`, and
+    a message that must survive a crash is sent with `Context.send`; both are saved with the state.
 
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
@@ -98,6 +100,7 @@ def _check(cls: type[DurableActor[Any]]) -> None:
         for attribute, value in vars(base).items():
             if not attribute.startswith("_") and (method := method_of(attribute, value)) and not method.is_static:
                 _check_handler(f"{name}.{attribute}", method)
+    declared_in(cls)
     kind = cls.__state_type__
     if kind is None and cls.__state_parameter__ is _STATE and Generic not in cls.__bases__:
         raise TypeError(f"class {name}: say what its state is, such as DurableActor[Balance]")

@@ -15,20 +15,21 @@ class Delivery:
 
     Attributes:
         message_id: The same in every attempt.
-        sender: Names the sender's row.
-        number: Sorts after the numbers of the sender's earlier messages.
-        is_giving_up: Whether the turn only records that the message will not take effect.
+        sender: Names the sender's row; empty for a turn of the runtime itself, whose argument is its work.
+        number: Greater than the numbers of the sender's earlier messages.
+        is_giving_up: Whether the message will not take effect, and the turn only records that.
+        has_receipt: Whether the target has stored that it handled the message.
         ended: Resolves to None if the message has taken effect.
     """
 
-    __slots__ = ("_judge", "ended", "is_giving_up", "message_id", "number", "peer", "sender")
+    __slots__ = ("_judge", "ended", "has_receipt", "is_giving_up", "message_id", "number", "peer", "sender")
 
     def __init__(
-        self, node_id: str, message_id: str, sender: str, number: str, judge: Callable[[BaseException], Failure]
+        self, node_id: str, message_id: str, sender: str, number: int, judge: Callable[[BaseException], Failure]
     ) -> None:
         """Describe the attempt. `judge` is called at the moment when it fails."""
         self.peer, self.message_id, self.sender, self.number = node_id, message_id, sender, number
-        self.is_giving_up = False
+        self.is_giving_up = self.has_receipt = False
         self.ended: asyncio.Future[Failure | None] = asyncio.get_running_loop().create_future()
         self._judge = judge
 

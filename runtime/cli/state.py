@@ -1,16 +1,17 @@
-"""`ringcast state`: shows and deletes the stored state of a durable actor, through the node that owns it."""
+"""`ringcast state`: shows and deletes what durable actors have stored, and retries or drops their messages."""
 
 from __future__ import annotations
 
 import json
 import sys
 import time
+from collections.abc import Callable
 
 import click
 
 from ...security.audit import operator
 from ..logs.printable import on_one_line
-from .inquiry import Answer, ask
+from .inquiry import Answer, ask, unanswered
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .tables import print_line
@@ -18,14 +19,14 @@ from .tables import print_line
 
 @click.group()
 def state() -> None:
-    """Show or delete the stored state of a durable actor."""
+    """Show or delete the stored state of a durable actor, and its unsent messages."""
 
 
 @state.command()
 @query_options
 @actor_arguments
 def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None:
-    """Print an actor's saved state and reminders, without activating it.
+    """Print an actor's saved state, reminders, collections and unsent messages, without activating it.
 
     Exits with code 1 if nothing is stored.
     """
@@ -41,6 +42,7 @@ def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None
         for reminder in found["reminders"]:
             due = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(reminder["due"]))
             print_line(f"reminder {reminder['name']!r} calls {reminder['method']} at {due}")
+        _print_items(found)
     if not found["stored"]:
         sys.exit(1)
 
@@ -50,9 +52,10 @@ def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None
 @actor_arguments
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
 def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: bool) -> None:
-    """Stop an actor, and delete its state and reminders.
+    """Stop an actor, and delete its state, reminders and collections.
 
-    Its next message finds the initial state. Exits with code 1 if nothing was stored.
+    Its next message finds the initial state. Messages that it has sent are still delivered.
+    Exits with code 1 if nothing was stored.
     """
     if not yes and sys.stdin.isatty():
         click.confirm(f"Delete the state of {wanted} {key!r}? This cannot be undone.", abort=True, err=True)
@@ -63,6 +66,101 @@ def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: 
         print_line(f"{found['actor']}{': state deleted' if found['deleted'] else ' has no stored state'}")
     if not found["deleted"]:
         sys.exit(1)
+
+
+@state.command()
+@query_options
+def unsent(options: QueryOptions) -> None:
+    """List the sent messages that are put aside, or that hold up others.
+
+    Exits with code 1 if a node does not answer.
+    """
+    answers, silent = _ask_all(options, "unsent")
+    messages = [message for answer in answers for message in answer["messages"]]
+    waiting, aside = (sum(answer[name] for answer in answers) for name in ("messages_unsent", "messages_put_aside"))
+    if options.as_json:
+        print_json({"messages": messages, "waiting": waiting, "put_aside": aside, "unanswered": silent})
+    else:
+        for one in messages:
+            how = "put aside" if one["is_put_aside"] else f"first of {one['waiting']} that wait"
+            print_line(f"{one['id']}  {one['actor']} -> {one['target']}.{one['method']}, {how}: {one['error']}")
+        print_line(f"{waiting} messages wait for delivery, {aside} are put aside")
+        _print_silent(silent)
+    if silent:
+        sys.exit(1)
+
+
+def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
+    every = click.option("--all", "every", is_flag=True, help="Choose all messages that are put aside.")
+    return click.argument("ids", nargs=-1)(every(command))
+
+
+@state.command()
+@query_options
+@_chooses_messages
+def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
+    """Deliver messages again that are put aside, behind those that wait.
+
+    Exits with code 1 if an id is not found, or a node does not answer.
+    """
+    _resolve(options, "retry sent", ids, every, "are delivered again")
+
+
+@state.command()
+@query_options
+@_chooses_messages
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
+def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) -> None:
+    """Remove sent messages for good: those that are put aside, or by id also those that wait.
+
+    Exits with code 1 if an id is not found, or a node does not answer.
+    """
+    if not yes and sys.stdin.isatty() and (ids or every):
+        click.confirm("Drop these messages? This cannot be undone.", abort=True, err=True)
+    _resolve(options, "drop sent", ids, every, "are dropped")
+
+
+def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool, result: str) -> None:
+    if bool(ids) == every:
+        raise click.UsageError("give the ids that `ringcast state unsent` lists, or --all")
+    answers, silent = _ask_all(options, what, ids=list(ids) or None)
+    done, errors = ([one for answer in answers for one in answer[name]] for name in ("ids", "errors"))
+    missing = sorted(set(ids).difference(done))
+    if options.as_json:
+        print_json({"ids": done, "not_found": missing, "errors": errors, "unanswered": silent})
+    else:
+        print_line(f"{len(done)} messages {result}")
+        for line in (*errors, *(f"{id} was not found; see `ringcast state unsent`" for id in missing)):
+            print_line(line, bad=True)
+        _print_silent(silent)
+    if missing or errors or silent:
+        sys.exit(1)
+
+
+def _ask_all(options: QueryOptions, what: str, **details: object) -> tuple[list[Answer], list[Answer]]:
+    """Return the members' answers, and the members that gave none."""
+    replies = run(options.inquiry().everywhere(what, by=operator(), **details))
+    return [answer for _, answer in replies if isinstance(answer, dict)], unanswered(replies)
+
+
+def _print_silent(silent: list[Answer]) -> None:
+    for member in silent:
+        print_line(f"node {member['node']} is left out: {member['reason']}", bad=True)
+
+
+def _print_items(found: Answer) -> None:
+    for one in found.get("collections", ()):
+        which = "last" if one["kind"] == "list" else "first"
+        part = f", the {which} {len(one['items'])}" if len(one["items"]) < one["count"] else ""
+        print_line(f"{one['kind']} {one['name']!r}: {one['count']} items{part}")
+        for item in one["items"]:
+            print_line(f"  {json.dumps(item, ensure_ascii=False)}")
+    if (waiting := found.get("unsent")) is not None:
+        print_line(f"{waiting['count']} unsent messages")
+        for one in waiting["first"]:
+            how = f", put aside: {one['error']}" if one["is_put_aside"] else ""
+            arguments = json.dumps(one["args"], ensure_ascii=False)
+            print_line(f"  {one['id']}  {one['target']}.{one['method']} {arguments}{how}")
 
 
 def _ask_owner(options: QueryOptions, what: str, wanted: str, key: str, kind: str | None) -> Answer:

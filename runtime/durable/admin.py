@@ -12,7 +12,7 @@ import json
 import math
 import os
 from collections import deque
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
@@ -23,9 +23,11 @@ from ...discovery.partitions.groups import BUILT_IN
 from ..codec.extensions import Code
 from ..codec.records import content_of
 from ..stores import Claimed, Write
+from .outbox import Sent
 from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
-from .row_format import pages_of
+from .row_format import pages_of, split_head
+from .row_items import AT_ONCE, OUTBOX, Extent, Item, RowItems
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -37,6 +39,12 @@ STOP_WAIT = 1.5
 """Seconds that a deletion waits for the actor to stop; less than the command's default timeout."""
 
 POLL_INTERVAL = 0.01
+
+SWEEP_SECONDS = 0.5
+"""Seconds for which a deletion goes on to delete the items of collections."""
+
+SHOWN, SHOWN_BYTES = 10, 4096
+"""The items that are shown of each collection and of the outbox, and the size above which only that is shown."""
 
 
 class StoredActor:
@@ -55,23 +63,54 @@ class StoredActor:
     async def show(self) -> dict[str, Any]:
         """Describe the last save. ``content`` is JSON text, which may be nested deeper than a control message."""
         async with self._held() as cell:
-            if cell is None or (row := cell.stored_row()) is None:
-                row = await self._claim()
-            pages = await self._pages(row)
-        if row.payload is None:
+            name, row = (cell and cell.stored_row()) or await self._claim()
+            payload, head = split_head(row.payload)
+            pages = await self._pages(name, payload)
+            items = None if head is None else RowItems(self._store, name, head)
+            extents = {} if items is None else items.committed
+            listed = {one: await _listed(items, extent) for one, extent in extents.items() if items is not None}
+        if payload is None and not extents:
             return {"stored": False}
+        codec = self._store.codec
         try:
-            _, state, reminders = self._store.codec.unpack_stored(row.payload, for_migration=True)
+            _, state, reminders = (None, None, []) if payload is None else self._decoded(payload)
             for page in pages.values():
-                reminders += self._store.codec.unpack_stored(page, for_migration=True)
-            described = [_describe(Reminder.from_parts(parts)) for parts in reminders]
-            content = json.dumps(_plain({"state": state, "reminders": described}))
+                reminders += self._decoded(page)
+            shown = {"state": state, "reminders": [_describe(Reminder.from_parts(parts)) for parts in reminders]}
+            if collections := [self._collection(one, extents[one], listed[one]) for one in extents if one != OUTBOX]:
+                shown["collections"] = collections
+            if OUTBOX in extents:
+                unsent = [self._message(Sent.from_item(item, codec)) for item in listed[OUTBOX]]
+                shown["unsent"] = {"count": extents[OUTBOX].size, "first": unsent}
+            content = json.dumps(_plain(shown))
         except (CodecError, TypeError, ValueError, RecursionError) as error:
-            raise self._refusal(f"its row of {len(row.payload)} bytes cannot be shown: {error}") from error
-        return {"stored": True, "schema": row.schema, "bytes": len(row.payload), "content": content}
+            raise self._refusal(f"its row of {len(row.payload or b'')} bytes cannot be shown: {error}") from error
+        return {"stored": True, "schema": row.schema, "bytes": len(payload or b""), "content": content}
+
+    def _decoded(self, packed: bytes) -> Any:
+        return self._store.codec.unpack_stored(packed, for_migration=True)
+
+    def _sample(self, packed: bytes, part: Callable[[Any], object]) -> object:
+        """Return a part of an item, or a text about it if it is large or does not load."""
+        try:
+            return part(self._decoded(packed)) if len(packed) <= SHOWN_BYTES else f"({len(packed)} bytes)"
+        except (CodecError, TypeError, ValueError) as error:
+            return f"({len(packed)} bytes that do not load: {error})"
+
+    def _collection(self, name: str, extent: Extent, items: list[Item]) -> dict[str, Any]:
+        if extent.is_list:
+            last = [self._sample(value, lambda parts: parts[1]) for _, value in items]
+            return {"name": name, "kind": "list", "count": extent.size, "items": last}
+        first = [self._sample(value, lambda parts: [parts[2], parts[1]]) for _, value in items]
+        return {"name": name, "kind": "dict", "count": extent.size, "items": first}
+
+    def _message(self, sent: Sent) -> dict[str, Any]:
+        return sent.describe() | {
+            "args": self._sample(sent.packed, lambda parts: [*parts[0], *filter(None, parts[1:2])])
+        }
 
     async def delete(self) -> dict[str, Any]:
-        """Stop the actor, then delete its state and reminders. Waiting calls go to a new activation."""
+        """Stop the actor, then delete all but its unsent messages. Waiting calls go to a new activation."""
         async with self._held() as cell:
             if cell is not None:
                 cell.retire("stopped")
@@ -80,17 +119,32 @@ class StoredActor:
                     if monotonic() > end:
                         raise self._refusal("the actor is still busy, and nothing was deleted; try again")
                     await asyncio.sleep(POLL_INTERVAL)
-            row = await self._claim()
-            if row.payload is not None:
-                items = tuple((key, None) for key in await self._pages(row))
-                await self._store.write(Write(self._row, row.ver, os.urandom(16), row.schema, None, items=items))
-        return {"deleted": row.payload is not None}
+            name, row = await self._claim()
+            payload, head = split_head(row.payload)
+            if payload is not None:
+                pages = tuple((key, None) for key in await self._pages(name, payload))
+                write = Write(name, row.ver, os.urandom(16), row.schema, None, items=pages)
+                await (self._store.write(write) if head is None else self._delete_items(write, head))
+        return {"deleted": payload is not None}
 
-    async def _pages(self, row: Claimed) -> dict[str, bytes]:
+    async def _delete_items(self, write: Write, head: bytes) -> None:
+        """Delete a row's state and collections. An activation finishes what takes longer than `SWEEP_SECONDS`."""
+        items, end = RowItems(self._store, write.id, head), monotonic() + SWEEP_SECONDS
+        items.remove_collections()
+        while True:
+            await items.sweep()
+            due, changes = AT_ONCE if items.has_work else None, (*write.items, *items.changes.items())
+            await self._store.write(write._replace(payload=items.payload(None), due=due, items=changes))
+            items.commit()
+            if not items.has_garbage or monotonic() > end:
+                return
+            write = write._replace(ver=write.ver + 1, op_id=write.op_id[:10] + os.urandom(6), items=())
+
+    async def _pages(self, row: str, payload: bytes | None) -> dict[str, bytes]:
         """Return the row's pages of reminders, by key."""
-        if (paged := pages_of(row.payload)) is None:
+        if (paged := pages_of(payload)) is None:
             return {}
-        return {key: page async for key, page in ReminderPages(paged[1]).stored(self._store.item_store(), self._row)}
+        return {key: page async for key, page in ReminderPages(paged[1]).stored(self._store.item_store(), row)}
 
     @contextlib.asynccontextmanager
     async def _held(self) -> AsyncGenerator[DurableCell | None]:
@@ -107,18 +161,28 @@ class StoredActor:
         finally:
             held.pop(self._row).set()
 
-    async def _claim(self) -> Claimed:
+    async def _claim(self) -> tuple[str, Claimed]:
         host, view = self._host, self._host.kinds.view
         is_owner = host.kinds.owner_or_none(self._kind, self._key) == host.node_id
-        may_claim = is_owner and monotonic() < host.gate.until_monotonic
-        actor = self._kind.actor
-        claimed = await self._store.claim(actor, self._row, view.lineage, view.number) if view and may_claim else None
-        if claimed is None:
-            raise self._refusal("the node does not own it at the moment; try again")
-        return claimed
+        if view is not None and is_owner and monotonic() < host.gate.until_monotonic:
+            row, claimed = await self._store.claim_actor(self._kind.actor, self._key, view.lineage, view.number)
+            if claimed is not None:
+                return row, claimed
+        raise self._refusal("the node does not own it at the moment; try again")
 
     def _refusal(self, why: str) -> StoreError:
         return StoreError(f"{self.name} on node {self._host.node_id}: {why}", certainty=NOT_SENT)
+
+
+async def _listed(items: RowItems, extent: Extent) -> list[Item]:
+    """Return the newest items of a list, and the first of anything else."""
+    after = extent.key(max(extent.end - SHOWN, extent.first) - 1) if extent.is_list else extent.prefix
+    found: list[Item] = []
+    async for item in items.between(after, extent.bound, extent.largest, lambda: False, SHOWN):
+        found.append(item)
+        if len(found) == SHOWN:
+            break
+    return found
 
 
 def _describe(reminder: Reminder) -> dict[str, Any]:

@@ -11,11 +11,16 @@ After a failed write:
   fences any write still in flight and reads the actual state.
 
 A failed claim fails the waiting calls and is retried with the next call, so a store outage ends no actor.
+
+Stored collections (`row_items`) and sent messages (`outbox`) are part of the same write. A change of the state outside
+any turn is saved soon after by a turn of its own (`upkeep`); if that is impossible, it is logged.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 import os
 import time
 from collections.abc import Awaitable, Callable
@@ -39,25 +44,34 @@ from ...actors.blame import Blame, blame
 from ...actors.durable import DurableActor
 from ...actors.method_names import own_message
 from ...actors.reminders import Schedule
-from ...actors.turn import current_turn
+from ...actors.stored import Stored, declared_in
+from ...actors.turn import Turn, current_turn
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
 from ..activation.context import ActivationContext, open_transaction
+from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
 from ..activation.handler_tasks import tasks_by_cell
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
 from ..activation.outcomes import classify_error
+from ..activation.ownership import FENCED
 from ..activation.runner import DONE, Suspended
+from ..codec.unknown_fields import carrying
 from ..stores import Claimed, Reply, Write, Written
 from .inline_save import InlineSave, Raised
 from .node_store import KEEP_ROUND
+from .outbox import Outbox
 from .read_guard import ReadGuard
 from .reminder_pages import ReminderPages
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from .reminders import Reminders
-from .row_format import pages_of, with_reminders
+from .row_format import is_only_head, pages_of, split_head, with_reminders
+from .row_items import AT_ONCE, OUTBOX, RowItems
 from .row_names import reply_key
+from .state_parts import NOTED_MAX, StateParts
+from .stored_collections import open_collection
 from .transaction import ItemChanges, Transaction
+from .upkeep import Upkeep
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -76,7 +90,7 @@ VIEW_WAIT = 1.0
 SLICED_STATE = 128 << 10
 """The encoded size in bytes above which a state is checked for changes in slices."""
 
-Stored = tuple[Any, ReminderTable]
+_USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
 
 
 class DurableCell(Cell):
@@ -91,18 +105,25 @@ class DurableCell(Cell):
         "_form",
         "_is_stale",
         "_is_stored",
-        "_node_store",
+        "_items",
+        "_may_have_strayed",
         "_operation",
+        "_outbox",
+        "_parts",
+        "_plain_row",
         "_read_guard",
         "_replies_since_prune",
         "_row",
-        "_ver",
+        "_unknown",
+        "_upkeep",
         "has_unchecked_reads",
         "is_claiming",
         "is_saving",
         "last_saved",
         "reminders",
+        "store",
         "transaction",
+        "version",
     )
 
     def __init__(self, store: NodeStore, host: Host, kind: Kind, key: Any) -> None:
@@ -110,21 +131,29 @@ class DurableCell(Cell):
         super().__init__(host, kind, key)
         self.transaction = None
         self.is_saving = False
-        self._node_store = store
+        self.store = store
         self.reminders = Reminders(self, store.alarms)
         self.is_claiming = False
         self.has_unchecked_reads = False
         """Whether a `read_only` handler may have left a change in the state; see `read_guard`."""
         self._read_guard: ReadGuard | None = None
-        self._row = self._node_store.row_of(kind.actor, key)
-        self._form = self._node_store.form_of(kind.actor)
+        self._row = self._plain_row = self.store.row_of(kind.actor, key)
+        self._form = self.store.form_of(kind.actor)
         self._claimed: Claimed | None = None
         self._is_stale = False
         """Whether another activation may own the row, or its content is unknown."""
         self._operation = 0
-        self._ver = 0
+        self.version = 0
+        self._unknown: dict[str, Any] = {}
+        """The stored state's fields that only newer code has. They outlive a replacement of the state."""
         self._background_ver = -1
         """The row's version when a handler's task last ran outside a transaction."""
+        self._may_have_strayed = False
+        """Whether the state may have changed outside a transaction since it was last compared or saved."""
+        self._items: RowItems | None = None
+        self._outbox: Outbox | None = None
+        self._upkeep: Upkeep | None = None
+        self._parts: StateParts | None = None
         self.last_saved = b""
         """The encoded state, without reminders, as of the last save, or of the start."""
         self._is_stored = False
@@ -136,14 +165,15 @@ class DurableCell(Cell):
     async def _prepare(self) -> bool:
         """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
-        self._is_stale = self.has_unchecked_reads = False
+        self._is_stale = self.has_unchecked_reads = self._may_have_strayed = False
+        self._items = self._outbox = self._parts = None
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
-        while (released := self._node_store.held_rows.get(self._row)) is not None:
+        while (released := self.store.held_rows.get(self._plain_row)) is not None:
             await released.wait()
         self.is_claiming = True
-        self._node_store.alarms.store_requests += 1
+        self.store.alarms.store_requests += 1
         try:
             self._claimed = await self._claim()
         except (StoreError, ConfigError) as error:
@@ -151,13 +181,13 @@ class DurableCell(Cell):
             what = f"{self.name} cannot be activated: {error.args[0]}"
             refusal: RingcastError = ConfigError(what)
             if isinstance(error, StoreError):
-                refusal = self._failure(f"{what}. Nothing was done: the call can be made again", type(error))
+                refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
             self.refuse_rest(lambda envelope: refusal)
             self.not_before = monotonic() + RETRY
             return False
         finally:
             self.is_claiming = False
-            self._node_store.alarms.store_requests -= 1
+            self.store.alarms.store_requests -= 1
         return self._claimed is not None
 
     async def _claim(self) -> Claimed | None:
@@ -170,9 +200,9 @@ class DurableCell(Cell):
         while self.retiring is None:
             view = self.host.kinds.view
             assert view is not None, "messages come with the first view"
-            claimed = await self._node_store.claim(self.kind.actor, self._row, view.lineage, view.number)
+            self._row, claimed = await self.store.claim_actor(self.kind.actor, self.key, view.lineage, view.number)
             if claimed is not None:
-                return await self._load_pages(claimed)
+                return await self._load_pages(await self._load_head(claimed))
             if monotonic() > end:
                 raise StaleActivation(
                     f"the owner of a view newer than view {view.number} of node {self.host.node_id} has claimed it, "
@@ -182,13 +212,31 @@ class DurableCell(Cell):
             await self.host.wait_for_view(VIEW_WAIT)
         return None
 
+    async def _load_head(self, claimed: Claimed) -> Claimed:
+        """Find the row's collections and load its unsent messages, if it has any. Return the row without them."""
+        payload, head = split_head(claimed.payload)
+        if head is None:
+            return claimed
+        try:
+            self._items = items = RowItems(self.store, self._row, head)
+            if OUTBOX in items.committed:
+                outbox = Outbox(self, items, self._row)
+                await outbox.load()
+                self._outbox = outbox
+        except (CodecError, TypeError, ValueError) as error:
+            raise self._undecodable(error) from error
+        for name in items.committed.keys() - declared_in(self.kind.actor.cls).keys() - {OUTBOX}:
+            advice = f"if its attribute was renamed, declare it with name={name!r}"
+            self.host.log.warning("a stored collection is not declared", actor=self.name, name=name, advice=advice)
+        return Claimed(claimed.ver, claimed.schema, payload)
+
     async def _load_pages(self, claimed: Claimed) -> Claimed:
         """Load the row's pages of reminders, if it has any. Return the row without its reference to them."""
         self.reminders.pages = None
         if (paged := pages_of(claimed.payload)) is None:
             return claimed
         state, prefix, count = paged
-        store, pages = self._node_store, ReminderPages(prefix)
+        store, pages = self.store, ReminderPages(prefix)
         try:
             self.reminders.known = await pages.load(store.item_store(), self._row, count, store.codec)
         except (CodecError, TypeError, ValueError) as error:
@@ -198,10 +246,10 @@ class DurableCell(Cell):
 
     def _next_epoch(self) -> int:
         assert self._claimed is not None, "an actor is made after its row was claimed"
-        self._ver = self._claimed.ver
+        self.version = self._claimed.ver
         # Write ids are a random prefix plus a counter, which avoids a system call per write.
         self._operation = int.from_bytes(os.urandom(10), "big") << 48
-        return self._ver
+        return self.version
 
     def create_context(self) -> DurableContext:
         """Create the object that implements the actor's `Context`."""
@@ -214,8 +262,8 @@ class DurableCell(Cell):
         durable = cast("DurableActor[Any]", actor)
         self._is_stored = claimed.payload is not None
         if claimed.payload is None:
-            durable.state, self.reminders.known = durable.initial_state(), NO_REMINDERS
-            self._node_store.find_former_names(self.kind.actor)
+            durable.state, self.reminders.known, self._unknown = durable.initial_state(), NO_REMINDERS, {}
+            self.store.find_former_names(self.kind.actor)
         else:
             durable.state, in_row = self._unpacked(claimed.payload, claimed.schema, durable)
             if self.reminders.pages is None:
@@ -224,6 +272,10 @@ class DurableCell(Cell):
         self.last_saved = self._packed(durable)
         self._encode_reminders()
         self.reminders.saved()
+        if self._outbox is not None:
+            self._outbox.open()
+        if self.has_leftovers:
+            self.upkeep.soon()
 
     async def _run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
@@ -269,7 +321,7 @@ class DurableCell(Cell):
         self.current = envelope
         self.since = self.last_used = now
         turn = self, number, envelope
-        self.transaction = transaction = Transaction(turn)
+        transaction = self._begin_transaction(turn)
         begun: Awaitable[Any]
         try:
             yielded = runners.begin(runner, turn, message.function(actor, *envelope[1]))  # type: ignore[misc]
@@ -291,7 +343,7 @@ class DurableCell(Cell):
         Returns:
             The same as `run_now`; `NOT_NOW` if the runner must do the save.
         """
-        begin = self._node_store.begin
+        begin = self.store.begin
         if begin is None or runner.is_woken or len(self.last_saved) > SLICED_STATE:
             return NOT_NOW
         try:
@@ -301,7 +353,7 @@ class DurableCell(Cell):
                 if self.reminders.outgrow_row:
                     return NOT_NOW
                 has_changed |= self._encode_reminders()
-            write = self._next_write(state, items) if has_changed or items else None
+            write = self._next_write(state, items) if has_changed or items or self._has_item_changes else None
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # the runner hits the same error and reports it
         value, runner.value = runner.value, None
@@ -321,9 +373,9 @@ class DurableCell(Cell):
     def saved(self, write: Write, state: bytes) -> None:
         """End an inline turn whose write was committed."""
         self.is_saving = False
-        self._ver += 1
+        self.version += 1
         self._written(write, state)
-        self._node_store.saved()
+        self.store.saved()
         self._finish_inline()
 
     async def finish_save(self, write: Write, state: bytes, first: Awaitable[Written] | None = None) -> None:
@@ -331,10 +383,18 @@ class DurableCell(Cell):
         await self.commit(write, first)
         self._written(write, state)
         if self.transaction is not None:
-            self.transaction.items = ()
+            self.transaction.items, self.transaction.before = (), None
 
     def _written(self, write: Write, state: bytes) -> None:
-        self.last_saved, self._is_stored = state, write.payload is not None
+        self.last_saved, self._parts = state, None
+        self._is_stored = write.payload is not None
+        if (items := self._items) is not None:
+            self._is_stored = not is_only_head(write.payload)
+            items.commit()
+            if self._outbox is not None:
+                self._outbox.commit()
+            if items.has_garbage:
+                self.upkeep.soon()
         if self.reminders.known is not NO_REMINDERS:
             self.reminders.written()
 
@@ -355,6 +415,8 @@ class DurableCell(Cell):
             return await self._read_guard.run(super()._run_handler, envelope)
         if isinstance(sink, Remembered):
             return await self._once(sink, envelope)
+        if isinstance(sink, Delivery):
+            return await self._receive(sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             await self._tick(name, envelope)
             return None
@@ -370,10 +432,10 @@ class DurableCell(Cell):
         """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
         method = envelope[0].name
         key = reply_key(method, sink.key)
-        found = await self._node_store.reply(self._row, key)
+        found = await self.store.reply(self._row, key)
         if found is None:
             return await self._transact(super()._run_handler(envelope), envelope, key)
-        arguments, value = self._node_store.codec.unpack(found)
+        arguments, value = self.store.codec.unpack(found)
         if arguments != sink.arguments:
             raise CallError(
                 f"{self.name}.{method}: this idempotency key was used with other arguments; take a new key",
@@ -383,6 +445,37 @@ class DurableCell(Cell):
                 node=self.host.node_id,
             )
         return value
+
+    async def _receive(self, delivery: Delivery, envelope: Envelope) -> None:
+        """Run a sent message unless its sender's receipt covers it, and save the new receipt with its effect."""
+        if not delivery.sender:
+            await self._transact(envelope[1][0](), envelope)
+            return
+        items, sender = self.open_items(), delivery.sender
+        receipt = await items.take_receipt(sender)
+        if receipt[0] < delivery.number:
+            receipt = delivery.number, delivery.is_giving_up
+
+            async def run() -> None:
+                assert self.transaction is not None
+                self.transaction.receipt = (items.receipt_item(sender, receipt),)
+                if not delivery.is_giving_up:
+                    await super(DurableCell, self)._run_handler(envelope)
+
+            await self._transact(run(), envelope)
+        items.cache_receipt(sender, receipt)
+        delivery.has_receipt, delivery.is_giving_up = True, receipt == (delivery.number, True)
+
+    def _begin_transaction(self, turn: Turn) -> Transaction:
+        transaction = self.transaction = Transaction(turn)
+        actor = cast("DurableActor[Any]", self.actor)
+        if self._may_have_strayed:
+            self._may_have_strayed, self._parts = False, None
+            transaction.before = self.snapshot()
+        if self._parts is None:
+            has_attributes = len(actor.__dict__) > 2 or actor.__slots__  # besides `context` and `state`
+            self._parts = StateParts(actor.state, NOTED_MAX if has_attributes else 1)
+        return transaction
 
     async def _transact(self, running: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
         """Run a handler or hook as the current turn's transaction.
@@ -394,7 +487,7 @@ class DurableCell(Cell):
         """
         if self.has_unchecked_reads and self._read_guard is not None:
             self._read_guard.before_transaction()
-        self.transaction = Transaction((self, self.turn, envelope))
+        self._begin_transaction((self, self.turn, envelope))
         return await self._resumed(running, envelope, once)
 
     async def _resumed(self, begun: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
@@ -407,14 +500,33 @@ class DurableCell(Cell):
             value = await begun
             if self.cancelling == self.turn:
                 await asyncio.sleep(0)  # raises a cancellation that arrived during the handler's last step
+            transaction.is_over, transaction.items = True, transaction.items + transaction.receipt
             await self._save(transaction, self._reply(once, envelope, value) if once is not None else None)
         except BaseException:
             self.transaction = None
-            transaction.discard()
-            self.restore(self.last_saved)
+            self._roll_back(transaction)
             raise
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         return value
+
+    def _roll_back(self, transaction: Transaction) -> None:
+        transaction.discard()
+        if self._items is not None:
+            self._items.roll_back()
+        if self._outbox is not None:
+            self._outbox.roll_back()
+        before = transaction.before or self.last_saved
+        if self._is_stale and before != self.last_saved:
+            self._report_stray_change("the actor's last save has failed")
+        elif transaction.has_company and self.snapshot() != before:
+            self.host.log.warning(
+                "a turn is rolled back, and with it whatever a task changed in the state meanwhile",
+                actor=self.name,
+                advice=_USE_A_TURN,
+            )
+        if before != self.last_saved:
+            self.note_stray_change()
+        self.restore(before)
 
     def _reply(self, once: str, envelope: Envelope, value: Any) -> Reply:
         """Encode a reply for storage under its idempotency key.
@@ -424,7 +536,7 @@ class DurableCell(Cell):
         """
         sink = cast("Remembered", envelope[3])
         try:
-            packed = self._node_store.codec.pack([sink.arguments, value])
+            packed = self.store.codec.pack([sink.arguments, value])
         except CodecError as error:
             raise CodecError(
                 f"{self.name}.{envelope[0].name} was undone because its reply cannot be stored with its key: {error}"
@@ -435,10 +547,10 @@ class DurableCell(Cell):
         """Write the state if it has changed, then release the turn's effects."""
         reminders = self.reminders
         is_same = len(self.last_saved) > SLICED_STATE and await self._is_unchanged(transaction)
-        if reminders.outgrow_row and await self._node_store.allows_reminder_pages(self._row):
+        if reminders.outgrow_row and await self.store.allows_reminder_pages(self._row):
             reminders.pages = ReminderPages()
         if transaction.spoiled_by is not None:
-            raise self._failure(
+            raise self.failure(
                 f"{self.name}: the turn is undone, because the read_only handler {transaction.spoiled_by} changed the "
                 f"state during it. The call can be made again"
             )
@@ -447,9 +559,9 @@ class DurableCell(Cell):
         if len(state) > SLICED_STATE:
             self._form.writers[transaction.turn[2][0].name] = has_changed
         is_deletion = transaction.is_deleting and not reminders.known and state == self._initial()
-        if self._encode_reminders() or has_changed or is_deletion or transaction.items or reply is not None:
-            write = self._next_write(state, transaction.items, reply)
-            await self.finish_save(write._replace(payload=None) if is_deletion else write, state)
+        has_changed |= self._encode_reminders() or self._has_item_changes
+        if has_changed or is_deletion or transaction.items or reply is not None:
+            await self.finish_save(self._next_write(state, transaction.items, reply, is_deletion=is_deletion), state)
         transaction.is_deleting = False
         reminders.saved()
         if transaction.has_effects:
@@ -461,7 +573,15 @@ class DurableCell(Cell):
             return False
         return await self._form.packs_to(cast("DurableActor[Any]", self.actor).state, self.last_saved)
 
-    def _next_write(self, state: bytes, items: ItemChanges, reply: Reply | None = None) -> Write:
+    @property
+    def _has_item_changes(self) -> bool:
+        """Whether the running turn has changed a collection or the outbox."""
+        items, outbox = self._items, self._outbox
+        return items is not None and (items.has_changes or (outbox is not None and outbox.has_changes))
+
+    def _next_write(
+        self, state: bytes, items: ItemChanges, reply: Reply | None = None, *, is_deletion: bool = False
+    ) -> Write:
         """Return the write of an encoded state, the reminders, changed items, and a reply to remember.
 
         Raises:
@@ -469,13 +589,13 @@ class DurableCell(Cell):
         """
         payload, size, due = state, len(state), None
         if self.reminders.known is not NO_REMINDERS:
-            payload, pages = self.reminders.plan_write(state, self._node_store)
+            payload, pages = self.reminders.plan_write(state, self.store)
             size = max([len(payload), *(len(page) for _, page in pages if page)])
             items, due = items + pages, self.reminders.due()
-        if size > self._node_store.max_state_bytes:
-            raise self._failure(
+        if size > self.store.max_state_bytes:
+            raise self.failure(
                 f"{self.name}: its state of {size} bytes is not stored: "
-                f"NodeConfig(max_state_bytes={self._node_store.max_state_bytes}) is the most; keep less in one actor, "
+                f"NodeConfig(max_state_bytes={self.store.max_state_bytes}) is the most; keep less in one actor, "
                 f"or raise it"
             )
         keep = None
@@ -484,10 +604,19 @@ class DurableCell(Cell):
             if self._replies_since_prune >= KEEP_ROUND:
                 self._replies_since_prune, keep = 0, REMEMBERED_MAX
         stored = payload if self._is_stored or payload != self.last_saved else None  # an initial state is not stored
+        if is_deletion:
+            stored = None
+        if (row_items := self._items) is not None:
+            if row_items.has_collections:  # unless it has collections, which may depend on it
+                stored = payload
+            if self._outbox is not None:
+                self._outbox.plan()
+            stored, items = row_items.payload(stored), (*items, *row_items.changes.items())
+            due = AT_ONCE if row_items.has_work else due
         replies = () if reply is None else (reply,)
         self._operation += 1
         op_id = self._operation.to_bytes(16, "big")
-        return Write(self._row, self._ver, op_id, self._form.schema, stored, due, replies, keep, items)
+        return Write(self._row, self.version, op_id, self._form.schema, stored, due, replies, keep, items)
 
     async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
         """Commit a write. `first` is the result of the first attempt, if that was already started.
@@ -496,35 +625,102 @@ class DurableCell(Cell):
             StoreError: If the write failed. If it was fenced or its outcome is unknown, the activation becomes stale.
         """
         self.is_saving = True
-        alarms, has_ticks = self._node_store.alarms, bool(self.reminders.ticks)
+        alarms, has_ticks = self.store.alarms, bool(self.reminders.ticks)
         alarms.store_requests += has_ticks
         try:
-            await self._node_store.write(write, first)
+            await self.store.write(write, first)
         except StoreError as error:
             self._is_stale = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
             what = f"{self.name} could not save its changes: {error.args[0]}"
             if error.certainty is NOT_SENT:
                 what += ". The turn is undone: the call can be made again"
-            raise self._failure(what, type(error), error.certainty) from error
+            raise self.failure(what, type(error), error.certainty) from error
         except BaseException:
             self._is_stale = True
             raise
         finally:
             self.is_saving = False
             alarms.store_requests -= has_ticks
-        self._ver += 1
+        self.version += 1
 
     def note_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
         if self.transaction is None or self.is_saving:
-            self._background_ver = self._ver + self.is_saving
+            self._background_ver = self.version + self.is_saving
+            self._may_have_strayed = True
+            self.upkeep.later()
+        elif open_transaction() is not self.transaction:
+            self.transaction.has_company = True
+
+    def note_stray_change(self) -> None:
+        """Have a change of the state that was made outside any turn saved at once."""
+        self._may_have_strayed = True
+        self.upkeep.soon(0.0)
+
+    def has_stray_change(self) -> bool:
+        """Return whether the state differs from the last save. Call it only between transactions."""
+        self._may_have_strayed = self.actor is not None and self.snapshot() != self.last_saved
+        return self._may_have_strayed
+
+    def _report_stray_change(self, why: str) -> None:
+        what = "the state was changed outside any turn, and that change is lost"
+        self.host.log.error(what, actor=self.name, reason=why, advice=_USE_A_TURN)
+
+    @property
+    def upkeep(self) -> Upkeep:
+        """Plans the turns that no message asks for."""
+        if self._upkeep is None:
+            self._upkeep = Upkeep(self)
+        return self._upkeep
+
+    @property
+    def has_leftovers(self) -> bool:
+        """Whether delivered messages or removed items wait to be deleted."""
+        items, outbox = self._items, self._outbox
+        return items is not None and (items.has_garbage or (outbox is not None and outbox.has_delivered))
+
+    async def tidy(self) -> None:
+        """Delete leftovers and save the state, as the work of a transaction."""
+        transaction = self.require_transaction("upkeep")
+        transaction.before = None  # a state that cannot be saved must not stay
+        is_stray = self.snapshot() != self.last_saved
+        try:
+            if self._items is not None:
+                await self._items.sweep()
+            if self._outbox is not None:
+                self._outbox.plan()
+            await self._save(transaction)
+        except (StoreError, CodecError, TypeError) as error:
+            if is_stray:
+                self._report_stray_change(str(error))
+            raise
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work."""
+        return super().is_idle and not (self._items is not None and self._items.has_work)
+
+    async def end_tasks(self) -> None:
+        """End the tasks like `Cell.end_tasks`, then save what is left to save."""
+        await super().end_tasks()
+        if self.actor is None or self._is_stale or self.fault is not None:
+            return
+        if self.retiring == FENCED:
+            if self.has_stray_change():
+                self._report_stray_change("its node was declared lost")
+        elif self.has_stray_change() or (self._outbox is not None and self._outbox.has_delivered):
+            self.number = self.turn = self.number + 1
+            envelope: Envelope = (self.kind.hooks["on_stop"], (), None, None, 0, math.inf, (), None)
+            current_turn.set((self, self.turn, envelope))
+            with contextlib.suppress(StoreError, CodecError, TypeError):  # `tidy` reports a loss
+                await self._transact(self.tidy(), envelope)
 
     @property
     def has_background_work(self) -> bool:
         """Whether a background task may have changed the state since the last save."""
         if self.host.loop.get_task_factory() is None:  # steps are not reported, as in a simulation
             return self in tasks_by_cell(self.host)
-        return self._background_ver >= self._ver
+        return self._background_ver >= self.version
 
     def snapshot(self) -> bytes | None:
         """Encode the current state; return None if there is none or it cannot be encoded."""
@@ -533,12 +729,15 @@ class DurableCell(Cell):
         except (CodecError, TypeError):
             return None
 
-    def stored_row(self) -> Claimed | None:
-        """Return the row as of the last save, or None if only the store knows it."""
+    def stored_row(self) -> tuple[str, Claimed] | None:
+        """Return the row's name and its content as of the last save, or None if only the store knows it."""
         if self.actor is None or self._is_stale:
             return None
         payload = with_reminders(self.last_saved, self.reminders.known.committed())
-        return Claimed(self._ver, self._form.schema, payload if self._is_stored else None)
+        stored = payload if self._is_stored else None
+        if self._items is not None:
+            stored = self._items.committed_payload(stored)
+        return self._row, Claimed(self.version, self._form.schema, stored)
 
     def restore(self, payload: bytes) -> None:
         """Roll back to `last_saved`, or to a `snapshot` that was taken since then outside a transaction."""
@@ -546,14 +745,28 @@ class DurableCell(Cell):
             return  # the actor never started, or is about to end
         actor = cast("DurableActor[Any]", self.actor)
         try:
-            self.reminders.roll_back(self._node_store)
-            actor.state, _ = self._unpacked(payload, self._form.schema, actor)
+            self.reminders.roll_back(self.store)
+            saved, _ = self._unpacked(payload, self._form.schema, actor)
+            if self.snapshot() != payload:
+                self._restore_state(actor, saved)
             if payload == self.last_saved:
                 self.last_saved = self._packed(actor)  # sets may have another order now
         except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
             self._is_stale = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
         self.reminders.arm()
+
+    def _restore_state(self, actor: DurableActor[Any], saved: Any) -> None:
+        parts, self._parts = self._parts or StateParts(None, 1), None
+        actor.state = parts.restored(saved, self.store.codec.pack)
+        attributes = {name: value for name, value in vars(actor).items() if name not in ("context", "state")}
+        if (name := parts.holder_of_replaced(attributes)) is not None:
+            self.host.log.error(
+                "an attribute refers to a part of the state that a rollback has replaced: changes to it are not saved",
+                actor=self.name,
+                attribute=name,
+                advice="keep a key or an index instead, and look the part up in self.state",
+            )
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Handle a turn's error like `Cell.raised`, and end a stale activation so that the row is claimed again.
@@ -580,7 +793,7 @@ class DurableCell(Cell):
     def _packed(self, actor: DurableActor[Any]) -> bytes:
         """Encode the state; errors name this actor."""
         try:
-            return self._form.pack(actor.state)
+            return self._form.pack(carrying(actor.state, self._unknown) if self._unknown else actor.state)
         except (CodecError, TypeError) as error:
             raise type(error)(f"{self.name}: its state cannot be stored: {error}") from error
 
@@ -588,69 +801,107 @@ class DurableCell(Cell):
         """Encode the reminders that were set, and return whether any differs from the last save."""
         known = self.reminders.known
         try:
-            return known is not NO_REMINDERS and bool(known.changes(self._node_store.codec.pack))
+            return known is not NO_REMINDERS and bool(known.changes(self.store.codec.pack))
         except CodecError as error:
             raise CodecError(f"{self.name}: the arguments of a reminder cannot be stored: {error}") from error
 
     def _initial(self) -> bytes:
         return self._form.pack(cast("DurableActor[Any]", self.actor).initial_state())
 
-    def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> Stored:
+    def _unpacked(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> tuple[Any, ReminderTable]:
         """Decode the state and the reminders, or raise a `StoreError` that names this actor."""
         try:
-            return self._form.unpack(payload, schema, actor)
+            stored = self._form.unpack(payload, schema, actor)
+            self._unknown = self._form.unknown_fields(stored[0])
+            return stored
         except StoreError as error:
-            raise self._failure(f"{self.name}: {error.args[0]}") from error
+            raise self.failure(f"{self.name}: {error.args[0]}") from error
         except (CodecError, TypeError, ValueError) as error:
             raise self._undecodable(error) from error
 
     def _undecodable(self, error: Exception) -> StoreError:
-        return self._failure(
+        return self.failure(
             f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
             f"repair or delete the row in the store (`ringcast state delete`)"
         )
 
-    def _failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
+    def failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
         """Return an error about this actor's state."""
         return kind(what, certainty=certainty, actor=self.name, node=self.host.node_id)
 
     # ---- for the context ---------------------------------------------------------------------------
 
-    def _open(self, what: str) -> Transaction:
-        transaction = self.transaction
-        if transaction is None or transaction is not open_transaction():
+    def is_in_transaction(self) -> bool:
+        """Return whether the running code belongs to this actor's open transaction."""
+        return self.transaction is not None and self.transaction is open_transaction()
+
+    def require_transaction(self, what: str) -> Transaction:
+        """Return the transaction of the running code, or raise `RuntimeError` about `what`."""
+        if self.transaction is None or not self.is_in_transaction():
             raise RuntimeError(
-                f"context.{what} must be called during a handler or hook of {self.name} that is not read_only"
+                f"{what} must be called during a handler or hook of {self.name} that is not read_only, or inside "
+                f"`async with self.context.turn():`"
             )
-        return transaction
+        return self.transaction
+
+    def require_change(self, what: str) -> None:
+        """Raise `RuntimeError` unless a change of items that is made now would be saved."""
+        if self.require_transaction(what).is_over or self.is_saving:
+            raise RuntimeError(
+                f"{what} was called while the turn of {self.name} is being saved: let the handler wait for this task, "
+                f"or give the task a turn of its own with `async with self.context.turn():`"
+            )
 
     async def save(self) -> None:
         """See `Context.save`."""
-        await self._save(self._open("save()"))
+        await self._save(self.require_transaction("context.save()"))
 
     def stage_items(self, items: ItemChanges) -> None:
         """Change items of the row with the running turn's save."""
-        self._open("save()").items += items
+        self.require_transaction("context.save()").items += items
 
     async def save_items(self, items: ItemChanges) -> None:
         """Save the state now, in one write with changes to the row's items; see `commit` for errors."""
-        staged = self._open("save()").items
+        transaction = self.require_transaction("context.save()")
         state = self._packed(self.actor)  # type: ignore[arg-type]
-        await self.finish_save(self._next_write(state, staged + items), state)
+        # A built-in actor commits once in a turn, so this is the write that a sent message takes effect with.
+        await self.finish_save(self._next_write(state, transaction.items + items + transaction.receipt), state)
+        transaction.receipt = ()
         self.reminders.saved()
 
     async def delete_state(self) -> None:
         """See `Context.delete_state`."""
-        transaction = self._open("delete_state()")
+        transaction = self.require_transaction("context.delete_state()")
         actor = cast("DurableActor[Any]", self.actor)
-        actor.state = actor.initial_state()
+        actor.state, self._unknown = actor.initial_state(), {}
         for name in list(self.reminders.known):
             self.reminders.forget(name)
         transaction.is_deleting = self._is_stored
+        if self._items is not None:
+            self._items.remove_collections()
+            await self._items.sweep(partial(self.require_change, "context.delete_state()"))
+
+    def open_items(self) -> RowItems:
+        """Return the row's items, or raise `ConfigError` if the store keeps none."""
+        if self._items is None:
+            self._items = RowItems(self.store, self._row)
+        return self._items
+
+    def collection(self, declared: Stored[Any]) -> object:
+        """Return a stored collection; see `stored_list`."""
+        return open_collection(self, declared)
+
+    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """See `Context.send`."""
+        self.require_change("context.send()")
+        self.store.post.require_sender(self)
+        if self._outbox is None:
+            self._outbox = Outbox(self, self.open_items(), self._row)
+        self._outbox.send(method, args, kwargs)
 
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """See `Context.remind`."""
-        self._open("remind()")
+        self.require_transaction("context.remind()")
         if not isinstance(name, str) or not 0 < len(name) <= 200:
             raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
         if not isinstance(when, Schedule):
@@ -660,9 +911,9 @@ class DurableCell(Cell):
             raise TypeError(
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
             )
-        if not self._node_store.is_readable(self._row):
+        if not self.store.is_readable(self._row):
             raise TypeError(f"the key of {self.name} is too long for reminders: use a digest of it")
-        codec = self._node_store.codec  # the store's codec never pickles
+        codec = self.store.codec  # the store's codec never pickles
         try:
             args = cast("tuple[Any, ...]", codec.copy(args))
         except CodecError:
@@ -671,7 +922,7 @@ class DurableCell(Cell):
 
     async def forget(self, name: str) -> bool:
         """See `Context.forget`."""
-        self._open("forget()")
+        self.require_transaction("context.forget()")
         return self.reminders.forget(name)
 
     # ---- reminders ---------------------------------------------------------------------------------
@@ -688,7 +939,8 @@ class DurableCell(Cell):
                 reminders.advance(reminder, now)
                 if reminder.is_skipped(now):
                     return None
-                return await super(DurableCell, self)._run_handler(envelope)
+                args = self.store.codec.decoded_for(envelope[0].function, envelope[1])  # a class may be renamed
+                return await super(DurableCell, self)._run_handler((envelope[0], args, *envelope[2:]))
 
             await self._transact(run(), envelope)
             reminders.succeeded(name)
@@ -720,8 +972,16 @@ class DurableCell(Cell):
         super().cancel_timers()
         self.reminders.disarm()
         due = self.reminders.due_again()
+        if self._upkeep is not None:
+            self._upkeep.cancel()
+        if self._outbox is not None:
+            self._outbox.close()
+        if self._items is not None and (self._items.has_work or self._is_stale):
+            due = time.time() + RETRY
+        if self.task is None and not self._is_stale and self.has_stray_change():  # no `end_tasks` follows
+            self._report_stray_change("its activation has ended")
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
-            self._node_store.expect(self.kind, self.key, due)
+            self.store.expect(self.kind, self.key, due)
 
 
 class DurableContext(ActivationContext):
@@ -741,6 +1001,10 @@ class DurableContext(ActivationContext):
     async def delete_state(self) -> None:
         """Delete the state with the turn's save."""
         await self._durable.delete_state()
+
+    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Save a message with the state, and deliver it afterwards."""
+        self._durable.send(method, args, kwargs)
 
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Store a reminder with the state."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import functools
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -30,12 +30,15 @@ from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import UPDATE, Job, run_to_end
 from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items, with_listing
 from .alarms import Alarms
+from .former_rows import FormerKeys, as_released
+from .post import Post
 from .row_format import RowFormat
 from .row_names import actor_of_row, row_id, row_prefix
 from .state_format import StateForm
 from .store_failures import StoreFailures
 
 if TYPE_CHECKING:
+    from ...actors.stored import Stored
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..codec.codec import Codec
@@ -101,6 +104,7 @@ class NodeStore:
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self.failures = StoreFailures()
         self.alarms = Alarms(host)
+        self.post = Post(host, self)
         self.held_rows: dict[str, asyncio.Event] = {}
         """Rows that no activation may claim until their event is set; see `admin`."""
         self._host = host
@@ -119,6 +123,8 @@ class NodeStore:
         self._is_other = False
         self._no_items_until = 0.0
         self._forms: dict[ActorType, tuple[str, RowFormat]] = {}
+        self._value_formats: dict[Stored[Any], Any] = {}
+        self._former_keys = FormerKeys()
         self._searched: set[ActorType] = set()
         """The classes that were passed to `find_former_names`."""
         self._look_again = asyncio.Event()
@@ -281,7 +287,7 @@ class NodeStore:
                 if found is None:
                     too_long += 1
                 elif not is_spawned(found[1]):
-                    yield found[1]
+                    yield self._former_keys.now(found[1])
         if too_long:
             self._log.warning("keys that are stored as digests cannot be listed", actor_class=name, count=too_long)
 
@@ -289,14 +295,28 @@ class NodeStore:
         """Call `Store.claim`; see `_store_for` for further errors."""
         name = self._known(actor)[0]
         store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
-        try:
+        with self._counting_failures():
             claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
-        except StoreError as error:
-            self.failures.add(error, self.successes)
-            raise
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
+
+    async def claim_actor(self, actor: ActorType, key: Any, lineage: str, view: int) -> tuple[str, Claimed | None]:
+        """Claim an actor's row, and return its name too. That is a former name if only such a row was ever written."""
+        row = self.row_of(actor, key)
+        claimed = await self.claim(actor, row, lineage, view)
+        if claimed is None or claimed.schema or actor.name.startswith(BUILT_IN):
+            return row, claimed
+        has_old_members = not all(member.features for member in self._host.kinds.members.values())
+        fresh = row, claimed
+        for former in self._former_keys.of(key):
+            former_row = self.row_of(actor, former)
+            found = await self.claim(actor, former_row, lineage, view)
+            if found is None or found.schema:
+                return former_row, found
+            if has_old_members and former == as_released(key):  # where they would look for it
+                fresh = former_row, found
+        return fresh
 
     async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
         """Write a row and wait until it is committed; see `commit`."""
@@ -325,6 +345,24 @@ class NodeStore:
         assert self._made is not None, "a claim has opened the store"
         return with_items(self._made)
 
+    async def items(self, row: str, after: str, limit: int) -> list[tuple[str, bytes]]:
+        """See `ItemStore.items`."""
+        with self._counting_failures():
+            return await self.item_store().items(row, after, limit)
+
+    async def find_items(self, row: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore.find_items`."""
+        with self._counting_failures():
+            return await self.item_store().find_items(row, keys)
+
+    @contextlib.contextmanager
+    def _counting_failures(self) -> Generator[None]:
+        try:
+            yield
+        except StoreError as error:
+            self.failures.add(error, self.successes)
+            raise
+
     async def allows_reminder_pages(self, row: str) -> bool:
         """Return whether the store keeps items, and no member is of release 0.1, which could not read them."""
         if monotonic() < self._no_items_until or not all(one.features for one in self._host.kinds.members.values()):
@@ -344,7 +382,7 @@ class NodeStore:
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
-        return dict(self._counts)
+        return {**self._counts, **self.post.stats()}
 
     # ---- names and forms ---------------------------------------------------------------------------
 
@@ -359,6 +397,14 @@ class NodeStore:
     def form_of(self, actor: ActorType) -> RowFormat:
         """Return the format of a class's rows."""
         return self._known(actor)[1]
+
+    def value_format(self, declared: Stored[Any]) -> Any:
+        """Return the `ValueFormat` of a stored collection, which is that of a shared dict."""
+        found = self._value_formats.get(declared)
+        if found is None:
+            options = f"the stored {declared.name!r}", declared.of, declared.schema, declared.migrate
+            found = self._value_formats[declared] = self._host.shared.open("value_format", *options)
+        return found
 
     def find_former_names(self, actor: ActorType) -> None:
         """Search once for rows that a class has left under another name. Called when an actor finds no state."""
@@ -442,7 +488,7 @@ class NodeStore:
             yield UPDATE
             if (found := actor_of_row(row)) is None or is_spawned(found[1]):
                 continue
-            name, key = found
+            name, key = found[0], self._former_keys.now(found[1])
             if (actor := class_of(name)) is None:
                 if due < time.time():
                     self._orphans.report_overdue(name, key)

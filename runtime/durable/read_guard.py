@@ -110,15 +110,20 @@ class _WatchedTurn:
     def raise_if_changed(self) -> None:
         if self._has_changed:
             cell = self._guard.cell
+            advice = "remove read_only=True"
+            if cell.kind.actor.messages[self._method].streams:
+                advice = "use background=True instead and change it in `async with self.context.turn():`"
             raise RuntimeError(
                 f"{cell.name}.{self._method} on node {cell.host.node_id} is read_only, but changed self.state. The "
-                f"change is undone: remove read_only=True, or work on a copy"
+                f"change is undone: {advice}, or work on a copy"
             )
 
     def _begin_step(self) -> None:
         cell = self._guard.cell
         if self._guard.count_step(self._method):
             self._before = cell.snapshot()
+            if cell.transaction is None and self._before != cell.last_saved:
+                cell.note_stray_change()  # the handler is about to show it
         else:
             cell.has_unchecked_reads = True
 

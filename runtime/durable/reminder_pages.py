@@ -95,7 +95,7 @@ class ReminderPages:
         """Read all `count` reminders, and decode one page per loop iteration. Errors are as in `RowFormat.unpack`."""
         table = ReminderTable()
         async for key, page in self.stored(store, row):
-            for reminder in map(Reminder.from_parts, codec.unpack_stored(page)):
+            for reminder in map(Reminder.from_parts, codec.unpack_stored(page, spare=lambda page: page)):
                 table[reminder.name] = reminder
             self._last = int(key.removeprefix(self.prefix), 16)
             self._planned[self._last] = {name: table.encodings[name] for name in table.changes(codec.pack)}

@@ -115,7 +115,7 @@ class Reminders:
 
     def roll_back(self, store: NodeStore) -> None:
         """Undo the changes since the last write."""
-        self.known.roll_back(store.codec.unpack_stored)
+        self.known.roll_back(lambda data: store.codec.unpack_stored(data, spare=lambda parts: parts))
         if self.pages is not None and self.pages.is_empty:
             self.pages = None
 

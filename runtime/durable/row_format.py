@@ -2,6 +2,9 @@
 
 If the reminders are in pages (`reminder_pages`), their list is empty and the version is a text that refers to them.
 Release 0.1 cannot read pages. It refuses such a row, quotes that text in its error, and writes nothing over it.
+
+A row with stored collections or unsent messages wraps that payload: ``[text, head, payload or nil]``; see `row_items`.
+Earlier releases refuse it in the same way.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from .state_format import Migrates, StateForm
 
-__all__ = ["RowFormat", "pages_of", "with_pages", "with_reminders"]
+__all__ = ["RowFormat", "is_only_head", "pages_of", "split_head", "with_head", "with_pages", "with_reminders"]
 
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
@@ -28,6 +31,28 @@ _START = bytes([0x93, FORMAT])
 _PAGED = re.compile(
     rb"\x93\xd9.2, which needs a newer ringcast: (\d+) reminders in the items (reminders:[0-9a-f]+:)", re.DOTALL
 )
+_HEADED_TEXT = b"3, which needs a newer ringcast: it has stored collections or unsent messages"
+_HEADED = bytes([0x93, 0xD9, len(_HEADED_TEXT)]) + _HEADED_TEXT + b"\xc6"
+_NIL = b"\xc0"
+
+
+def with_head(payload: bytes | None, head: bytes) -> bytes:
+    """Wrap a payload, or the absence of a state, with the head of the row's items."""
+    return b"".join((_HEADED, len(head).to_bytes(4, "big"), head, payload or _NIL))
+
+
+def split_head(payload: bytes | None) -> tuple[bytes | None, bytes | None]:
+    """Return the arguments with which `with_head` made a payload; for any other, the payload and None."""
+    if payload is None or not payload.startswith(_HEADED):
+        return payload, None
+    start = len(_HEADED) + 4
+    end = start + int.from_bytes(payload[len(_HEADED) : start], "big")
+    return None if payload[end:] == _NIL else payload[end:], payload[start:end]
+
+
+def is_only_head(payload: bytes | None) -> bool:
+    """Return whether a payload holds no state."""
+    return payload is None or (payload.endswith(_NIL) and split_head(payload)[0] is None)
 
 
 def with_reminders(state: bytes, reminders: bytes) -> bytes:
@@ -51,13 +76,14 @@ def pages_of(payload: bytes | None) -> tuple[bytes, str, int] | None:
 class RowFormat:
     """Encodes and decodes the rows of one durable class."""
 
-    __slots__ = ("_codec", "_form", "schema", "writers")
+    __slots__ = ("_codec", "_form", "schema", "unknown_fields", "writers")
 
     def __init__(self, codec: Codec, form: StateForm) -> None:
         """Combine the store's codec with the stored form of the class's state."""
         self._codec = codec
         self._form = form
         self.schema = form.schema
+        self.unknown_fields = form.unknown_fields
         self.writers: dict[str, bool] = {}
         """For each handler, whether its last call on a large state changed it."""
 
@@ -68,13 +94,11 @@ class RowFormat:
             CodecError: If a value cannot be encoded. The message gives its path within the state.
             TypeError: If the state has the wrong type or an undeclared field.
         """
-        content = None
         try:
-            content = self._form.content(state)
-            row = self._codec.pack([FORMAT, content, _EMPTY])  # its last byte is the empty list
+            row = self._form.pack(self._codec, FORMAT, state, _EMPTY)  # its last byte is the empty list
             return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
         except CodecError as error:
-            raise type(error)(str(self._codec.explain(content, "self.state"))) from error
+            raise type(error)(str(self._codec.explain(self._form.content(state), "self.state"))) from error
 
     async def packs_to(self, state: Any, packed: bytes) -> bool:
         """Return whether ``pack(state) == packed``, without blocking the loop."""
@@ -90,7 +114,10 @@ class RowFormat:
         Raises:
             StoreError: If the state does not match its class and `actor` cannot migrate it.
         """
-        version, content, stored = self._codec.unpack_stored(payload, for_migration=schema < self.schema)
+        is_older = schema < self.schema
+        version, content, stored = self._form.unpack(self._codec, payload, for_migration=is_older, spares_last=True)
+        if is_older and stored:  # `migrate` does not see reminders, so their arguments get no stand-ins
+            stored = self._codec.unpack_stored(payload, spare=lambda row: row)[2]
         if version != FORMAT:
             raise CodecError(f"the row has format {version!r}, and this version of ringcast knows {FORMAT}")
         reminders = ReminderTable(map(Reminder.from_parts, stored)) if stored else NO_REMINDERS

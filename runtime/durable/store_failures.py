@@ -15,6 +15,11 @@ class StoreFailures:
         self.last, self.at, self.successes = "", 0.0, 0
         """The last error, its monotonic time, and the number of successful operations before it."""
 
+    @property
+    def count(self) -> int:
+        """The number of failed operations."""
+        return self.errors + self.conflicts
+
     def add(self, error: StoreError, successes: int) -> None:
         """Count a failed operation."""
         if isinstance(error, StaleActivation | VersionConflict):

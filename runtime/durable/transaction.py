@@ -2,7 +2,7 @@
 
 A turn's *effects* are its tells, spawns and timers. They are validated and copied when the handler requests them, run
 in order after the save, and discarded on rollback. If the process dies between the save and an effect, the effect is
-lost, as any told message may be.
+lost, as any told message may be; `outbox` has the messages that are not.
 
 References:
     Strom, Yemini. "Optimistic recovery in distributed systems". TOCS 1985: output commit.
@@ -36,15 +36,31 @@ class Transaction:
         is_deleting: Whether the save deletes the state, unless the turn changes it again.
         items: Changes to the row's items, which the next save writes.
         spoiled_by: A `read_only` handler that changed the state during the turn, which then must not be saved.
+        receipt: The item which records that a sent message was handled. Only the turn's last save writes it.
+        before: The encoded state at the start, if it had changes from outside any turn, which a rollback keeps.
+        is_over: Whether the handler has ended, so that its tasks can add nothing more.
+        has_company: Whether a task of another turn has run meanwhile, and may have changed the state.
     """
 
-    __slots__ = ("_effects", "is_deleting", "items", "spoiled_by", "turn")
+    __slots__ = (
+        "_effects",
+        "before",
+        "has_company",
+        "is_deleting",
+        "is_over",
+        "items",
+        "receipt",
+        "spoiled_by",
+        "turn",
+    )
 
     def __init__(self, turn: Turn) -> None:
         """Start with no effects."""
         self.turn = turn
-        self.is_deleting = False
+        self.is_deleting = self.is_over = self.has_company = False
         self.items: ItemChanges = ()
+        self.receipt: ItemChanges = ()
+        self.before: bytes | None = None
         self.spoiled_by: str | None = None
         self._effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
 

@@ -328,8 +328,9 @@ def with_items(store: Store) -> ItemStore:
     """Return the store, or raise `ConfigError` if it is an application's own store that keeps no items."""
     if not (hasattr(store, "items") and hasattr(store, "find_items")):
         raise ConfigError(
-            f"{store.name} cannot hold queues, dicts or kept topics: {type(store).__qualname__} must commit "
-            f"Write.items and have the methods items and find_items; see ringcast.runtime.stores.ItemStore"
+            f"{store.name} cannot hold queues, dicts, kept topics, stored collections or sent messages: "
+            f"{type(store).__qualname__} must commit Write.items and have the methods items and find_items; see "
+            f"ringcast.runtime.stores.ItemStore"
         )
     return cast("ItemStore", store)
 

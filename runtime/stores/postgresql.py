@@ -26,11 +26,11 @@ import asyncio
 import random
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from itertools import count
 from typing import Any, TypeVar, cast
 
 import asyncpg
 
+from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
@@ -106,6 +106,7 @@ class PostgreSQLStore:
         """The evidence of a rollback, or an empty string if none was detected."""
         self._versions = OrderedDict[str, int]()
         """The last version acknowledged to this node, for the `KNOWN` most recent rows."""
+        self._rng = random.Random()
         self._has_items = False
         """Whether the table of items is known to be usable."""
         self._opening = asyncio.Lock()
@@ -362,7 +363,7 @@ class PostgreSQLStore:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
         clock = asyncio.get_running_loop().time
         end = clock() + TIMEOUT
-        for number in count():
+        for number, pause in enumerate(delays(0.003, 0.18, self._rng)):
             connection = connections.take_idle() or await self._acquire(connections)
             try:
                 if connection.is_strict:
@@ -396,7 +397,7 @@ class PostgreSQLStore:
                     f"{self.name}: the commit was cancelled while it waited for the synchronous standby"
                 )
             if kind is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
-                await asyncio.sleep(random.uniform(0.2, 1.0) * min(0.005 * 2**number, 0.3))
+                await asyncio.sleep(pause)
         raise AssertionError("a last try ends in an answer or an error")
 
     async def _acquire(self, connections: ConnectionPool) -> Any:

@@ -1,0 +1,392 @@
+"""The messages that a durable actor has sent with `Context.send` and that have not yet taken effect.
+
+A message is an item of the sender's row, written with the turn that sends it. While there is one, the row is due, so
+whichever node owns the sender keeps it active. Each target has a *line*, whose task delivers the committed messages in
+order (see `post`). Delivered messages are deleted with the next write.
+
+Exactly once rests on the message's *number*. It is made from the row's version, so it grows for good, and a durable
+target saves the number of each sender's last message with that message's effect. Delivering again is therefore always
+harmless, even by an activation that has ended. A message is put aside only after the target has recorded that it will
+never handle that number, and the line goes on only after that is saved here. A retry gets a new number.
+
+References:
+    Helland. "Life beyond distributed transactions: an apostate's opinion". CIDR 2007.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import hashlib
+import inspect
+import os
+from collections import Counter, OrderedDict
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from uuid import UUID
+
+from ringcast.delays import delays
+from ringcast.errors import NOT_SENT, CodecError, MailboxFull
+
+from ...actors.keys import plain_key
+from ...actors.messages import Message
+from ...actors.method_names import own_message
+from ...actors.ref import POOL, ActorRef, display
+from ...actors.signatures import signature
+from ...actors.verbs import message_parts
+from .post import Outcome, Report, Target
+from .row_items import OUTBOX, Extent, RowItems
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
+    from .durable_cell import DurableCell
+
+__all__ = ["Outbox", "Sent"]
+
+LINE_MAX = 10_000
+"""The most messages that wait for one target."""
+
+MESSAGES_MAX, BYTES_MAX = 100_000, 64 << 20
+"""The most messages of one sender, and their bytes, including those that are put aside. All are kept in memory."""
+
+TRIES = 8
+"""How often a handler may raise before its message is put aside."""
+
+BATCH, BATCH_BYTES = 64, 1 << 20
+"""The messages, and their bytes, at which one call to the target's node is full."""
+
+_COUNT_BITS = 17
+"""The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX`."""
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 5.0
+
+
+class Sent(NamedTuple):
+    """A message in the outbox. `packed` holds its arguments; `error` is set once it is put aside."""
+
+    number: int
+    id: str
+    target: Target
+    method: str
+    packed: bytes
+    error: str | None = None
+
+    @classmethod
+    def from_item(cls, item: tuple[str, bytes], codec: Codec) -> Sent:
+        """Decode a stored message, but not its arguments."""
+        id, (name, key, node), method, packed, error = codec.unpack_stored(item[1])
+        return cls(int(item[0].partition(":")[2], 16), id, (name, key, node), method, packed, error)
+
+    def describe(self) -> dict[str, Any]:
+        """Return the fields that operators see."""
+        return {
+            "id": self.id,
+            "target": display(*self.target[:2]),
+            "method": self.method,
+            "error": self.error,
+            "is_put_aside": self.error is not None,
+        }
+
+
+class _Line(OrderedDict[int, Sent]):
+    """The committed messages that wait for one target, by number."""
+
+    tries = 0
+    """How often the first message's handler has raised."""
+    error: str | None = None
+    """Why the last attempt failed."""
+
+    def batch(self) -> list[Sent]:
+        batch: list[Sent] = []
+        size = 0
+        for sent in self.values():
+            size += len(sent.packed)
+            if batch and (len(batch) == BATCH or size > BATCH_BYTES):
+                break
+            batch.append(sent)
+        return batch
+
+
+class Outbox:
+    """The unsent messages of one activation.
+
+    Attributes:
+        aside: The messages that are put aside, by number.
+    """
+
+    def __init__(self, cell: DurableCell, items: RowItems, row: str) -> None:
+        """Start empty, and deliver nothing before `open`."""
+        self.aside: dict[int, Sent] = {}
+        self._cell, self._items, self._post = cell, items, cell.store.post
+        self._sender = hashlib.blake2b(row.encode(), digest_size=16).hexdigest()
+        self._stored: dict[int, Sent] = {}
+        self._bytes = 0
+        self._lines: dict[Target, _Line] = {}
+        self._delivered: list[int] = []
+        """The stored messages that have taken effect."""
+        self._staged: dict[int, Sent | None] = {}
+        """The running turn's changes; None removes a message."""
+        self._added: Counter[Target] = Counter()
+        self._added_count = self._added_bytes = 0
+        self._planned: dict[int, Sent | None] = {}
+        self._is_closed = False
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the running turn has changed anything."""
+        return bool(self._staged)
+
+    @property
+    def has_delivered(self) -> bool:
+        """Whether delivered messages wait to be deleted."""
+        return bool(self._delivered)
+
+    @property
+    def waiting(self) -> int:
+        """The number of messages that wait for their targets."""
+        return len(self._stored) - len(self._delivered) - len(self.aside)
+
+    def troubles(self) -> Iterator[dict[str, Any]]:
+        """Describe the messages that are put aside, and the first of each line that is held up."""
+        actor = self._cell.name
+        for sent in self.aside.values():
+            yield sent.describe() | {"actor": actor, "tries": TRIES, "waiting": 0}
+        for line in self._lines.values():
+            if line and line.error is not None:
+                held = {"actor": actor, "error": line.error, "tries": line.tries, "waiting": len(line)}
+                yield next(iter(line.values())).describe() | held
+
+    # ---- the activation ----------------------------------------------------------------------------
+
+    async def load(self) -> None:
+        """Read the stored messages."""
+        extent, codec = self._items.committed[OUTBOX], self._cell.store.codec
+        async for item in self._items.between(extent.prefix, extent.bound, extent.largest, lambda: False):
+            sent = Sent.from_item(item, codec)
+            self._planned[sent.number] = sent
+        if len(self._planned) != extent.size:
+            raise self._cell.failure(
+                f"its row has {extent.size} unsent messages, but its items hold {len(self._planned)}. Unless another "
+                f"activation was changing them, restore the store"
+            )
+
+    def open(self) -> None:
+        """Begin to deliver what was loaded."""
+        self.commit()
+
+    def close(self) -> None:
+        """End with the activation. Each line still delivers what it can without waiting."""
+        self._is_closed = True
+        self._post.outboxes.pop(self, None)
+
+    # ---- the transaction ---------------------------------------------------------------------------
+
+    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Add a message to the next write; see `Context.send`."""
+        cell = self._cell
+        owner: Any = getattr(method, "__self__", None)
+        if hasattr(type(owner), "_as_message"):  # a queue or a topic
+            (method, args), kwargs = owner._as_message(method.__name__, *args, **kwargs), {}
+        elif owner is cell.actor and (own := own_message(cell.kind.actor, cell.actor, method)) is not None:
+            method = getattr(cell.me, own.name)
+        ref, message = message_parts(method, "context.send")
+        what = f"{cell.name} cannot send {display(ref._type_name, ref._key)}.{message.name}"
+        _check(what, ref, message, args, kwargs)
+        codec, limit = cell.store.codec, cell.store.max_state_bytes
+        try:
+            packed = codec.pack([list(args), kwargs, ref._key])
+        except CodecError:
+            raise CodecError(f"{what}: {codec.explain([*args, kwargs] if kwargs else list(args), 'args')}") from None
+        if len(packed) > limit:
+            raise cell.failure(
+                f"{what}: its arguments take {len(packed)} bytes, and NodeConfig(max_state_bytes={limit}) is the most; "
+                f"send their location instead, or raise it"
+            )
+        target = ref._type_name, plain_key(ref._key), ref._node
+        if (why := self._why_full(target, len(packed))) is not None:
+            advice = "`ringcast state unsent` shows what holds them up; try again later"
+            raise MailboxFull(f"{what}: {why}. {advice}", certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id)
+        self._add(Sent(0, str(UUID(bytes=os.urandom(16), version=4)), target, message.name, packed))
+
+    def _why_full(self, target: Target, size: int) -> str | None:
+        if len(self._lines.get(target, ())) + self._added[target] >= LINE_MAX:
+            return f"its outbox is full, with {LINE_MAX} messages for that target"
+        count = len(self._stored) + self._added_count
+        if count >= MESSAGES_MAX or (count and self._bytes + self._added_bytes + size > BYTES_MAX):
+            return f"its outbox is full, with {count} messages of {self._bytes + self._added_bytes} bytes"
+        return None
+
+    def _add(self, sent: Sent) -> None:
+        number = self._cell.version << _COUNT_BITS | self._added_count
+        self._staged[number] = sent._replace(number=number)
+        self._added[sent.target] += 1
+        self._added_count += 1
+        self._added_bytes += len(sent.packed)
+
+    async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
+        """Retry or drop messages that are put aside, by default all. Return their ids, or why that was not saved.
+
+        A waiting message can be dropped by its id too. An attempt that is under way may still deliver it.
+        """
+        chosen: list[Sent] = []
+
+        async def stage() -> None:
+            delivered, among = set(self._delivered), self.aside if is_retry or ids is None else self._stored
+            chosen.extend(one for one in among.values() if ids is None or one.id in ids)
+            chosen[:] = sorted(one for one in chosen if one.number not in delivered)
+            for sent in chosen:
+                self._staged[sent.number] = None
+                if is_retry:
+                    self._add(sent._replace(error=None))
+
+        error = await self._run(stage)
+        return ([sent.id for sent in chosen], None) if error is None else ([], f"{self._cell.name}: {error}")
+
+    async def _run(self, stage: Callable[[], Awaitable[None]]) -> str | None:
+        """Change the outbox in a turn of its own; return why that failed."""
+
+        async def checked() -> None:
+            if self._is_closed:  # the cell has gone on to another activation
+                raise self._cell.failure("its activation has ended; try again")
+            await stage()
+
+        return await self._cell.upkeep.run(checked)
+
+    def holds(self, ids: Collection[str] | None) -> bool:
+        """Return whether `resolve` may find anything."""
+        return bool(self.aside) if ids is None else any(sent.id in ids for sent in self._stored.values())
+
+    def plan(self) -> None:
+        """Put the turn's changes, and the deletion of what was delivered, into the next write."""
+        self._planned = planned = self._staged | dict.fromkeys(self._delivered)
+        if not planned:
+            return
+        items, pack = self._items, self._cell.store.codec.pack
+        prefix, _, _, largest = items.committed.get(OUTBOX) or items.extents.get(OUTBOX) or Extent.new("o")
+        count = len(self._stored)
+        for number, sent in planned.items():
+            value = items.changes[f"{prefix}{number:016x}"] = None if sent is None else pack(list(sent[1:]))
+            count += (sent is not None) - (number in self._stored)
+            largest = max(largest, len(value or b""))
+        items.resize(OUTBOX, Extent(prefix, 0, count, largest))
+
+    def commit(self) -> None:
+        """Record that the last plan was written, and deliver the new messages."""
+        planned = self._planned
+        self.roll_back()
+        if not planned:
+            return
+        for number, sent in planned.items():
+            if (old := self._stored.pop(number, None)) is not None:
+                self._bytes -= len(old.packed)
+                self.aside.pop(number, None)
+                if old.target in self._lines:
+                    self._lines[old.target].pop(number, None)
+            if sent is not None:
+                self._keep(sent)
+        self._delivered = [number for number in self._delivered if number in self._stored]
+        if self._stored and not self._is_closed:
+            self._post.outboxes[self] = None
+        else:
+            self._post.outboxes.pop(self, None)
+
+    def _keep(self, sent: Sent) -> None:
+        self._stored[sent.number] = sent
+        self._bytes += len(sent.packed)
+        if sent.error is not None:
+            self.aside[sent.number] = sent
+            return
+        if sent.target not in self._lines:
+            line = self._lines[sent.target] = _Line()
+            self._cell.host.background(self._deliver(sent.target, line))
+        self._lines[sent.target][sent.number] = sent
+
+    def roll_back(self) -> None:
+        """Forget the changes since the last write."""
+        self._planned = {}
+        if self._staged:
+            self._staged, self._added = {}, Counter()
+            self._added_count = self._added_bytes = 0
+
+    # ---- delivering --------------------------------------------------------------------------------
+
+    async def _deliver(self, target: Target, line: _Line) -> None:
+        cell, host = self._cell, self._cell.host
+        pauses, first = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0
+        while batch := line.batch():
+            if batch[0].number != first:
+                first, line.tries, line.error = batch[0].number, 0, None
+            view, is_last = host.view_number, line.tries >= TRIES - 1 and not self._is_closed
+            messages = [[sent.number, sent.id, sent.method, sent.packed] for sent in batch]
+            report = await self._post.send(target, self._sender, messages, is_last, is_again=line.error is not None)
+            self._note_delivered(line, batch[: report.done])
+            if report.done:
+                pauses, line.tries, line.error = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0, None
+            if report.outcome is Outcome.GOES_ON:
+                continue
+            if self._is_closed:
+                break
+            sent = batch[report.done]
+            first = sent.number
+            self._note_failure(line, sent, report)
+            if report.outcome is Outcome.FAILED:
+                await asyncio.sleep(cell.kind.actor.options.supervision.backoff.delay(line.tries, host.rng))
+            elif report.outcome is Outcome.WAITS or not await self._put_aside(sent, line.error or ""):
+                if view == host.view_number:
+                    await host.wait_for_view(next(pauses))
+                if view != host.view_number:
+                    pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng)
+        del self._lines[target]
+
+    def _note_delivered(self, line: _Line, delivered: list[Sent]) -> None:
+        for sent in delivered:
+            if line.pop(sent.number, None) is not None:  # unless it was dropped meanwhile
+                self._delivered.append(sent.number)
+                self._post.delivered += 1
+        if delivered and not self._is_closed:
+            self._cell.upkeep.soon()
+
+    def _note_failure(self, line: _Line, sent: Sent, report: Report) -> None:
+        is_news = report.why and (report.outcome is Outcome.FAILED or line.error is None)
+        line.tries += report.outcome is Outcome.FAILED
+        line.error = report.why or line.error or "its handler has raised, on every try of an earlier activation"
+        if is_news and report.outcome is not Outcome.GIVEN_UP:
+            log = self._cell.host.log
+            (log.warning if report.outcome is Outcome.FAILED else log.info)(
+                "a sent message has not taken effect, and is delivered again", **self._fields(sent, line.error)
+            )
+
+    async def _put_aside(self, sent: Sent, error: str) -> bool:
+        """Save that a message is put aside, and return whether that succeeded."""
+
+        async def stage() -> None:
+            if sent.number in self._stored:  # unless it was dropped meanwhile
+                self._staged[sent.number] = sent._replace(error=error)
+
+        if await self._run(stage) is not None:
+            return False
+        advice = f"`ringcast state retry {sent.id}` delivers it again, and `ringcast state drop` removes it"
+        self._cell.host.log.error("a sent message is put aside", **self._fields(sent, error), advice=advice)
+        return True
+
+    def _fields(self, sent: Sent, error: str) -> dict[str, str]:
+        target = display(*sent.target[:2])
+        return {"actor": self._cell.name, "target": target, "method": sent.method, "id": sent.id, "error": error}
+
+
+_signature = cast("Callable[[Callable[..., Any]], inspect.Signature]", functools.lru_cache(1024)(signature))
+
+
+def _check(what: str, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Raise `TypeError` for a message that could never be delivered."""
+    if message.streams:
+        raise TypeError(f"{what}: it streams its reply, which nobody would read")
+    if ref._type_name == POOL:
+        raise TypeError(f"{what}: a pool is not one target; send to a queue that its workers serve")
+    if ref._options is not None and ref._options.idempotency_key is not None:
+        raise TypeError(f"{what}: a sent message needs no idempotency key; its handler has context.message_id")
+    if message.function is not None:
+        try:
+            _signature(message.function).bind(None, *args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{what}: {error}") from None

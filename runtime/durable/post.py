@@ -1,0 +1,243 @@
+"""Carries the messages of `Context.send` between nodes, and runs them on the target's node; see `outbox`.
+
+A batch travels as the node call ``deliver``. The target's node runs its messages one after the other, each as an
+ordinary turn, and stops at the first that does not take effect. It never forwards one: the sender repeats it at the new
+owner. A node of an earlier release refuses the call, so the messages wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from ringcast.clock import monotonic
+from ringcast.errors import CallError, CodecError, MailboxFull, NotAllowed, RingcastError, StoreError
+
+from ...actors.ref import ActorRef, display, is_spawned
+from ..activation.delivery import Delivery, Failure
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..activation.kinds import Kind
+    from .node_store import NodeStore
+    from .outbox import Outbox
+
+__all__ = ["Outcome", "Post", "Report", "Target"]
+
+Target = tuple[str, Any, "str | None"]
+"""The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
+
+RECENT = 10_000
+"""The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
+
+LISTED = 1000
+"""The most messages that a node lists for an operator."""
+
+
+class Outcome(enum.Enum):
+    """What became of the first message of a batch that has not taken effect. The values are on the wire."""
+
+    GOES_ON = 0
+    """There is none, or it is still running: call again at once."""
+    WAITS = 1
+    """Its target cannot run it now. This is no fault of the message."""
+    FAILED = 2
+    """Its handler has raised."""
+    GIVEN_UP = 3
+    """Its handler has raised on the last try, and it will not take effect under this number."""
+
+
+class Report(NamedTuple):
+    """The answer to a batch: how many messages have taken effect, and what stopped the next."""
+
+    done: int
+    outcome: Outcome = Outcome.GOES_ON
+    why: str = ""
+
+
+class NodeCalls(Protocol):
+    """The calls between nodes, which lie on a higher floor."""
+
+    verbs: dict[str, Callable[..., Awaitable[Any]]]
+    timeout: float
+
+    async def call(self, node: str, verb: str, *args: Any) -> Any:
+        """Run a verb on a node."""
+        ...
+
+
+class Locate(Protocol):
+    """Finds the node of an actor."""
+
+    async def __call__(self, ref: ActorRef, *, afresh: bool = False) -> str:
+        """Return the node's id. `afresh` bypasses a cache."""
+        ...
+
+
+class Post:
+    """The sent messages of one node.
+
+    Attributes:
+        outboxes: The outboxes of active senders that hold a message. Every such sender is active somewhere.
+        delivered: The number of messages that this node's senders have delivered.
+    """
+
+    def __init__(self, host: Host, store: NodeStore) -> None:
+        """Start without messages. `connect` must be called before use."""
+        self.outboxes: dict[Outbox, None] = {}
+        self.delivered = 0
+        self._host, self._store = host, store
+        self._running: dict[str, Delivery] = {}
+        self._recent: OrderedDict[str, None] = OrderedDict()
+
+    def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
+        """Use the node's calls, and answer those of others."""
+        self._system, self._locate, self._is_limited = system, locate, is_limited
+        system.verbs["deliver"] = self._answer
+
+    def require_sender(self, cell: Cell) -> None:
+        """Raise `NotAllowed` on a limited node, whose word on who sent what other nodes do not take."""
+        if self._is_limited:
+            raise NotAllowed(
+                f"{cell.name} cannot use context.send, because node {self._host.node_id} has a limited credential: "
+                f"host its class on a node that has the cluster's secret"
+            )
+
+    # ---- for operators -----------------------------------------------------------------------------
+
+    def stats(self) -> dict[str, int]:
+        """Return counts, by name."""
+        return {
+            "messages_sent": self.delivered,
+            "messages_unsent": sum(outbox.waiting for outbox in self.outboxes),
+            "messages_put_aside": sum(len(outbox.aside) for outbox in self.outboxes),
+        }
+
+    def troubles(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` messages that are put aside, or that hold up their line."""
+        return list(islice(chain.from_iterable(outbox.troubles() for outbox in self.outboxes), limit))
+
+    async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
+        """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
+        if what == "unsent":
+            return {"messages": self.troubles(LISTED), **self.stats()}
+        wanted = None if ids is None else frozenset(ids)
+        outboxes = [outbox for outbox in self.outboxes if outbox.holds(wanted)]
+        results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=what == "retry sent") for outbox in outboxes))
+        return {"ids": [id for found, _ in results for id in found], "errors": [why for _, why in results if why]}
+
+    # ---- on the sender's node ----------------------------------------------------------------------
+
+    async def send(
+        self, target: Target, sender: str, messages: list[list[Any]], is_last: bool, *, is_again: bool
+    ) -> Report:
+        """Have the target's node run messages. `is_last` gives up the first of them if its handler raises."""
+        kinds, (name, key, _) = self._host.kinds, target
+        try:
+            node = await self._locate(kinds.ref_by_name(*target), afresh=is_again)
+            blob = None if node == self._host.node_id else kinds.blob(name)
+            done, outcome, why = await self._system.call(node, "deliver", name, key, blob, sender, messages, is_last)
+        except RingcastError as error:
+            return Report(0, Outcome.WAITS, _text(error))
+        return Report(done, Outcome(outcome), why)
+
+    # ---- on the target's node ----------------------------------------------------------------------
+
+    async def _answer(
+        self, name: str, key: Any, blob: bytes | None, sender: str, messages: list[list[Any]], is_last: bool
+    ) -> list[Any]:
+        kind = self._host.kinds.learn(name, blob)
+        end = monotonic() + self._system.timeout / 2  # answer in time; the sender's next call finds what still runs
+        for done, (number, id, method, packed) in enumerate(messages):
+            if id in self._recent:
+                continue
+            delivery = self._running.get(id)
+            if delivery is None:
+                delivery = self._begin(kind, key, id, sender, number, method, packed)
+            outcome, why = await self._outcome(delivery, end)
+            if outcome is Outcome.FAILED and is_last and not done:
+                outcome = await self._give_up(kind, key, delivery, end)
+            if outcome is not None:
+                return [done, outcome.value, why]
+        return [len(messages), Outcome.GOES_ON.value, ""]
+
+    async def _outcome(self, delivery: Delivery, end: float) -> tuple[Outcome | None, str]:
+        """Wait for a delivery until the monotonic time `end`. The outcome is None if it has taken effect."""
+        if not delivery.ended.done():
+            await asyncio.wait([delivery.ended], timeout=max(end - monotonic(), 0.0))
+        if not delivery.ended.done():
+            return Outcome.GOES_ON, ""
+        if (failure := delivery.ended.result()) is not None:
+            return Outcome.FAILED if failure[1] else Outcome.WAITS, failure[0]
+        return Outcome.GIVEN_UP if delivery.is_giving_up else None, ""
+
+    def _begin(self, kind: Kind, key: Any, id: str, sender: str, number: int, method: str, packed: bytes) -> Delivery:
+        """Put a message into its target's mailbox, or fail it at once."""
+        host, message, cell = self._host, kind.message(method), None
+        failures = self._store.failures.count
+
+        def judge(error: BaseException) -> Failure:
+            is_ending = cell is not None and (cell.actor is None or cell.retiring is not None)
+            is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
+            is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
+            return _text(error), not (is_blameless or isinstance(error, MailboxFull))
+
+        delivery = Delivery(host.node_id, id, sender, number, judge)
+        try:
+            if message is None or message.streams:
+                why = f"has no message {method!r} there; is its code older?" if kind.is_here else kind.why_not_here
+                raise CallError(f"{display(kind.name, key)}: node {host.node_id} {why}")
+            codec = self._store.codec
+            args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
+            args, kwargs = codec.decoded_for(message.function, (args, kwargs))  # a class may have been renamed
+            cell = self._cell(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
+        except (CallError, CodecError) as error:
+            delivery.ended.set_result((_text(error), isinstance(error, CodecError)))
+            return delivery
+        self._running[id] = delivery
+        delivery.ended.add_done_callback(partial(self._ended, delivery))
+        cell.accept_local((message, tuple(args), kwargs or None, delivery, 0, math.inf, (), None))
+        return delivery
+
+    def _ended(self, delivery: Delivery, ended: asyncio.Future[Failure | None]) -> None:
+        del self._running[delivery.message_id]
+        if ended.result() is None and not delivery.has_receipt:
+            self._recent[delivery.message_id] = None
+            if len(self._recent) > RECENT:
+                self._recent.popitem(last=False)
+
+    async def _give_up(self, kind: Kind, key: Any, failed: Delivery, end: float) -> Outcome | None:
+        """Have a durable target record that a message will not take effect, unless another attempt has succeeded."""
+        if not kind.is_durable:
+            return Outcome.GIVEN_UP
+        host = self._host
+        delivery = Delivery(host.node_id, failed.message_id, failed.sender, failed.number, lambda _: ("", False))
+        delivery.is_giving_up = True
+        message = replace(kind.hooks["on_start"], name="ringcast:give up")
+        try:
+            self._cell(kind, key).accept_local((message, (), None, delivery, 0, math.inf, (), None))
+        except CallError:
+            return Outcome.WAITS
+        return (await self._outcome(delivery, end))[0]
+
+    def _cell(self, kind: Kind, key: Any) -> Cell:
+        """Return the cell of a target, or raise `CallError` if this node is not the one to run it."""
+        host, cell = self._host, kind.cells.get(key)
+        if cell is None and not (host.is_leaving or host.router.stopped or is_spawned(key)):
+            cell = host.activate(kind, key) if host.kinds.owner(kind, key, None) == host.node_id else None
+        if cell is None or cell.retiring is not None:
+            raise CallError(f"{display(kind.name, key)} is moving, or does not run on node {host.node_id}")
+        return cell
+
+
+def _text(error: BaseException) -> str:
+    what = error.args[0] if isinstance(error, RingcastError) and error.args else error
+    return f"{type(error).__name__}: {what}"[:500].encode(errors="replace").decode()

@@ -1,0 +1,232 @@
+"""The items of an application's row: stored collections, unsent messages, and receipts of received messages.
+
+A collection is an `Extent`, a range of keys under a random prefix. The extents are saved in the row's *head*, so they
+commit and roll back with the state. Removing many items only moves their range to the head's *garbage*, which later
+writes delete page by page. So no write grows with the size of a collection, and a crash leaves nothing behind for good.
+
+A row without collections, messages and garbage has no head, and every release can read it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+import msgpack
+
+from .row_format import with_head
+
+if TYPE_CHECKING:
+    from .node_store import NodeStore
+
+__all__ = ["AT_ONCE", "OUTBOX", "PAGE", "Extent", "Item", "RowItems"]
+
+Item = tuple[str, bytes]
+
+encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
+decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
+
+PAGE, PAGE_BYTES = 256, 16 << 20
+"""Maximum items and bytes in one read."""
+
+OUTBOX = ""
+"""The name of the extent of unsent messages, which no collection can have."""
+
+AT_ONCE = 1.0
+"""The `due` of a row that has work left. It is long past, so whoever owns the actor activates it."""
+
+RECEIPTS_CACHED = 256
+
+
+class Extent(NamedTuple):
+    """Where a collection's items are.
+
+    Attributes:
+        prefix: Begins their keys. It ends in a colon, and its first letter gives the kind of collection.
+        first: The number of a list's oldest item; otherwise 0.
+        end: `first` plus the number of items.
+        largest: The size in bytes of the largest value that was ever written.
+    """
+
+    prefix: str
+    first: int = 0
+    end: int = 0
+    largest: int = 1
+
+    @classmethod
+    def new(cls, kind: str) -> Extent:
+        """Return an empty extent whose keys were never used."""
+        return cls(f"{kind}{os.urandom(6).hex()}:")
+
+    @property
+    def size(self) -> int:
+        """The number of items."""
+        return self.end - self.first
+
+    @property
+    def is_list(self) -> bool:
+        """Whether the keys are numbers."""
+        return self.prefix.startswith("l")
+
+    def key(self, number: int) -> str:
+        """Return the key of a list's item. That of -1 is the prefix, which sorts before all."""
+        return f"{self.prefix}{number:012x}" if number >= 0 else self.prefix
+
+    @property
+    def bound(self) -> str:
+        """A key after all of the extent's, and before those of the next."""
+        return self.prefix[:-1] + ";"
+
+
+class RowItems:
+    """The head and the items of one claimed row, with the changes that the next write commits.
+
+    Attributes:
+        committed: The extents by name, as of the last write.
+        extents: The same with the running turn's changes.
+        changes: The items that the running turn has set, or deleted with None.
+    """
+
+    __slots__ = ("_committed_garbage", "_garbage", "_receipts", "_row", "_store", "changes", "committed", "extents")
+
+    def __init__(self, store: NodeStore, row: str, head: bytes | None = None) -> None:
+        """Start from a stored head, if the row has one. Raise `ConfigError` if the store keeps no items."""
+        store.item_store()
+        extents, garbage = cast("tuple[dict[str, Any], list[Any]]", ({}, []) if head is None else decode(head))
+        self._store, self._row = store, row
+        self.committed = self.extents = {name: Extent(*parts) for name, parts in extents.items()}
+        self.changes: dict[str, bytes | None] = {}
+        self._garbage: tuple[tuple[str, str, int], ...] = tuple(map(tuple, garbage))
+        """The keys to delete: each range's exclusive start, its inclusive end, and its largest value."""
+        self._committed_garbage = self._garbage
+        self._receipts: dict[str, tuple[int, bool]] = {}
+
+    # ---- the transaction ---------------------------------------------------------------------------
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether there is anything to write."""
+        return bool(self.changes) or self.extents is not self.committed or self._garbage is not self._committed_garbage
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether removed items are still in the store."""
+        return bool(self._garbage)
+
+    @property
+    def has_collections(self) -> bool:
+        """Whether any collection has an item."""
+        return len(self.extents) > (OUTBOX in self.extents)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the row needs an activation even if nobody calls it."""
+        return bool(self._garbage) or OUTBOX in self.extents
+
+    def payload(self, state: bytes | None) -> bytes | None:
+        """Return the row's payload, given that of its state and reminders."""
+        return with_head(state, encode([self.extents, self._garbage])) if self.extents or self._garbage else state
+
+    def committed_payload(self, state: bytes | None) -> bytes | None:
+        """Return the row's payload as of the last write, without its garbage."""
+        return with_head(state, encode([self.committed, []])) if self.committed else state
+
+    def commit(self) -> None:
+        """Record that the changes were written."""
+        self.committed, self._committed_garbage, self.changes = self.extents, self._garbage, {}
+
+    def roll_back(self) -> None:
+        """Forget the changes since the last write."""
+        self.extents, self._garbage, self.changes = self.committed, self._committed_garbage, {}
+
+    # ---- changing ----------------------------------------------------------------------------------
+
+    def resize(self, name: str, extent: Extent) -> None:
+        """Set an extent. An empty one is forgotten."""
+        if self.extents is self.committed:
+            self.extents = dict(self.committed)
+        if extent.size:
+            self.extents[name] = extent
+        else:
+            self.extents.pop(name, None)
+
+    def discard(self, after: str, until: str, largest: int) -> None:
+        """Have the items in a range of keys deleted by `sweep`. The keys must not be used again."""
+        self.changes = {key: value for key, value in self.changes.items() if value is None or not after < key <= until}
+        self._garbage += ((after, until, largest),)
+
+    def remove(self, name: str) -> None:
+        """Remove a collection."""
+        if (extent := self.extents.get(name)) is not None:
+            self.resize(name, Extent(extent.prefix))
+            self.discard(extent.prefix, extent.bound, extent.largest)
+
+    def remove_collections(self) -> None:
+        """Remove all collections, also those that the class no longer declares. Unsent messages stay."""
+        for name in [name for name in self.extents if name != OUTBOX]:
+            self.remove(name)
+
+    async def sweep(self, check: Callable[[], object] = lambda: None) -> None:
+        """Delete about a page of garbage with the next write. `check` raises if that may no longer be changed."""
+        deleted = 0
+        while (garbage := self._garbage) and deleted < PAGE:
+            after, until, largest = garbage[0]
+            page, is_last = await self._page(after, until, largest)
+            check()
+            if self._garbage is garbage:  # otherwise another task of the turn has changed it meanwhile
+                self.changes.update({key: None for key, _ in page})
+                self._garbage = garbage[1:] if is_last else ((page[-1][0], until, largest), *garbage[1:])
+                deleted += len(page) if is_last else PAGE
+
+    # ---- reading -----------------------------------------------------------------------------------
+
+    async def find(self, key: str, *, is_own: bool) -> bytes | None:
+        """Return an item's value. With `is_own`, the running turn's changes count."""
+        found = None
+        if not (is_own and key in self.changes):
+            found = (await self._store.find_items(self._row, [key])).get(key)
+        return self.changes.get(key, found) if is_own else found
+
+    async def between(
+        self, after: str, until: str, largest: int, is_own: Callable[[], bool], most: int = PAGE
+    ) -> AsyncIterator[Item]:
+        """Yield the items with ``after < key <= until`` in order, reading up to `most` at a time."""
+        while after < until:
+            page, is_last = await self._page(after, until, largest, most)
+            last = until if is_last else page[-1][0]
+            if self.changes and is_own():
+                own = {key: value for key, value in self.changes.items() if after < key <= last}
+                page = sorted((key, value) for key, value in (dict(page) | own).items() if value is not None)
+            for item in page:
+                yield item
+            after = last
+
+    async def _page(self, after: str, until: str, largest: int, most: int = PAGE) -> tuple[list[Item], bool]:
+        """Return the first stored items of a range, and whether there are no more."""
+        size = max(min(most, PAGE, PAGE_BYTES // largest), 1)
+        page = [item for item in await self._store.items(self._row, after, size) if item[0] <= until]
+        return page, len(page) < size or page[-1][0] == until
+
+    # ---- receipts ----------------------------------------------------------------------------------
+
+    async def take_receipt(self, sender: str) -> tuple[int, bool]:
+        """Return the number of a sender's last message here, and whether that was given up instead of handled.
+
+        The receipt leaves the cache, because the turn that follows may replace it.
+        """
+        if (cached := self._receipts.pop(sender, None)) is not None:
+            return cached
+        found = await self.find(f"~{sender}", is_own=False)
+        return (0, False) if found is None else tuple(decode(found))
+
+    def cache_receipt(self, sender: str, receipt: tuple[int, bool]) -> None:
+        """Remember a committed receipt."""
+        self._receipts[sender] = receipt
+        if len(self._receipts) > RECEIPTS_CACHED:
+            del self._receipts[next(iter(self._receipts))]
+
+    @staticmethod
+    def receipt_item(sender: str, receipt: tuple[int, bool]) -> Item:
+        """Return the item that stores a receipt. It is not part of any extent, so it outlives `delete_state`."""
+        return f"~{sender}", encode(receipt)

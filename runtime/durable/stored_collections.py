@@ -1,0 +1,256 @@
+"""The lists and dicts that `stored_list` and `stored_dict` declare, as items of the actor's row; see `row_items`.
+
+A list's key is the item's number, which never changes. A dict's key is a text that sorts like the application's key.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import operator
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, cast
+from uuid import UUID
+
+from ringcast.errors import CodecError, StoreError
+
+from ...actors.keys import plain_key
+from ...actors.stored import Stored, StoredDict, StoredList
+from ...actors.topics import classes_of
+from .row_items import PAGE, Extent, Item, RowItems
+
+if TYPE_CHECKING:
+    from .durable_cell import DurableCell
+
+__all__ = ["open_collection", "position_of"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+KEY_BYTES_MAX = 900
+"""Maximum bytes of a dict's key as text. A store takes 1,000 with the prefix."""
+
+_COMPLEMENT = str.maketrans("0123456789abcdef", "fedcba9876543210")
+
+
+def open_collection(cell: DurableCell, declared: Stored[Any]) -> object:
+    """Return a collection of a running actor. This reads nothing."""
+    return _List[Any](cell, declared) if declared.key is None else _Dict[Any, Any](cell, declared)
+
+
+def position_of(key: object) -> str:
+    """Return a text without NUL that sorts like the key. Stored data depends on it.
+
+    Raises:
+        TypeError: If the key is not a plain key.
+    """
+    match key:
+        case str():  # ends in the lowest character, so that a key sorts before those that it begins
+            return "s" + key.replace("\x02", "\x02c").replace("\x01", "\x02b").replace("\x00", "\x02a") + "\x01"
+        case int():
+            digits = f"{abs(key):x}"
+            digits = f"{len(digits):03x}{digits}"
+            return f"j{digits}" if key >= 0 else f"i{digits.translate(_COMPLEMENT)}"
+        case bytes():
+            return f"b{key.hex()}\x01"
+        case UUID():
+            return f"u{key.hex}"
+        case tuple():
+            return f"t{''.join(map(position_of, cast('tuple[object, ...]', key)))}\x01"
+        case _:
+            raise TypeError(f"{key!r:.100} cannot be a key: use a str, int, bytes, UUID, enum or a tuple of these")
+
+
+class _Decoding(Generic[V]):
+    """Decodes items one by one. Unlike a generator, it can go on after an item that does not load."""
+
+    def __init__(self, items: AsyncIterator[Item], decode: Callable[[Item], V]) -> None:
+        self._items, self._decode = items, decode
+
+    def __aiter__(self) -> _Decoding[V]:
+        return self
+
+    async def __anext__(self) -> V:
+        return self._decode(await anext(self._items))
+
+
+class _Collection:
+    """What lists and dicts have in common."""
+
+    _KIND: str
+
+    def __init__(self, cell: DurableCell, declared: Stored[Any]) -> None:
+        self._cell, self._name = cell, declared.name
+        self._what = f"a method that changes the stored {self._name!r}"
+        self._format = cell.store.value_format(declared)
+
+    def __repr__(self) -> str:
+        return f"<stored {self._name!r} of {self._cell.name}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"{self!r} cannot be sent or stored; read its items, and pass those")
+
+    def _is_own(self) -> bool:
+        """Return whether the caller belongs to the running transaction, and so sees its changes."""
+        return self._cell.is_in_transaction()
+
+    def _extent(self) -> Extent | None:
+        """Return the extent as the caller sees it; None if the collection is empty."""
+        items = self._cell.open_items()
+        extent = (items.extents if self._is_own() else items.committed).get(self._name)
+        if extent is not None and extent.prefix[0] != self._KIND:
+            raise self._cell.failure(
+                f"{self._cell.name}: {self._name!r} was stored as another kind of collection. Give this one another "
+                f"name, or declare it as before"
+            )
+        return extent
+
+    def _writable(self) -> RowItems:
+        self._cell.require_change(self._what)
+        return self._cell.open_items()
+
+    def _packed(self, value: object, key: object = None) -> bytes:
+        try:
+            return cast(bytes, self._format.pack(value, key))
+        except StoreError as error:
+            raise self._cell.failure(f"{self._cell.name}: {error.args[0]}") from error
+        except (CodecError, TypeError) as error:
+            raise type(error)(f"{self._cell.name}: {error}") from error
+
+    def _unpacked(self, packed: bytes, which: object) -> tuple[Any, Any]:
+        try:
+            return cast("tuple[Any, Any]", self._format.unpack(packed))
+        except StoreError as error:
+            what = f"{self._cell.name}: item {which!r:.200} does not load, and stays in the store: {error.args[0]}"
+            raise self._cell.failure(what) from error
+
+    async def count(self) -> int:
+        extent = self._extent()
+        return 0 if extent is None else extent.size
+
+    async def clear(self) -> None:
+        items = self._writable()
+        items.remove(self._name)
+        await items.sweep(self._writable)
+
+
+class _List(_Collection, StoredList[V]):
+    _KIND = "l"
+
+    async def append(self, value: V) -> None:
+        await self.extend((value,))
+
+    async def extend(self, values: Iterable[V]) -> None:
+        items = self._writable()
+        if packed := list(map(self._packed, values)):
+            prefix, first, end, largest = extent = self._extent() or Extent.new(self._KIND)
+            items.changes.update({extent.key(end + offset): value for offset, value in enumerate(packed)})
+            items.resize(self._name, Extent(prefix, first, end + len(packed), max(largest, *map(len, packed))))
+
+    async def get(self, index: int) -> V:
+        extent, index = self._extent() or Extent(""), operator.index(index)
+        found = None
+        if -extent.size <= index < extent.size:
+            key = extent.key(extent.first + index % extent.size)
+            found = await self._cell.open_items().find(key, is_own=self._is_own())
+        if found is None:  # also if a turn has removed it while a stream was reading
+            raise IndexError(f"{self._cell.name}: {self._name!r} has {await self.count()} items, and none at {index}")
+        return cast(V, self._unpacked(found, index)[1])
+
+    async def last(self, n: int) -> list[V]:
+        return [value async for value in self.items(-n)] if _count("last", n) else []
+
+    def items(self, start: int = 0) -> AsyncIterator[V]:
+        extent = self._extent() or Extent("")
+        numbers = range(extent.first, extent.end)[operator.index(start) :]
+        after, until = extent.key(numbers.start - 1), extent.key(extent.end - 1)
+        found = self._cell.open_items().between(after, until, extent.largest, self._is_own, len(numbers))
+
+        def decode(item: Item) -> V:
+            return cast(V, self._unpacked(item[1], int(item[0].removeprefix(extent.prefix), 16) - extent.first)[1])
+
+        return _Decoding(found, decode)
+
+    async def trim(self, keep: int) -> None:
+        items, extent = self._writable(), self._extent() or Extent("")
+        removed = range(extent.first, extent.end - _count("trim", keep))
+        if not removed:
+            return
+        items.resize(self._name, extent._replace(first=removed.stop))
+        if len(removed) <= PAGE:
+            items.changes.update({extent.key(number): None for number in removed})
+        else:
+            items.discard(extent.key(removed.start - 1), extent.key(removed[-1]), extent.largest)
+
+
+class _Dict(_Collection, StoredDict[K, V]):
+    _KIND = "d"
+
+    def __init__(self, cell: DurableCell, declared: Stored[Any]) -> None:
+        super().__init__(cell, declared)
+        self._key_type = declared.key
+
+    def _position(self, key: object) -> str:
+        where = f"{self._cell.name}: {self._name!r}"
+        if not isinstance(key, classes_of(self._key_type)):
+            wanted = getattr(self._key_type, "__qualname__", self._key_type)
+            raise TypeError(f"{where} has keys of {wanted}, not {type(key).__qualname__}: {key!r:.100}")
+        try:
+            position = position_of(plain_key(key))
+            if len(position.encode()) > KEY_BYTES_MAX:
+                raise ValueError(f"it takes more than {KEY_BYTES_MAX} bytes; use a digest of it")
+        except TypeError as error:
+            raise TypeError(f"{where}: {error}") from None
+        except ValueError as error:  # also a lone surrogate
+            raise ValueError(f"{where} cannot have the key {key!r:.100}: {error}") from None
+        return position
+
+    async def _find(self, position: str) -> bytes | None:
+        """Return a packed value. Nothing suspends between its last look and the caller's next step."""
+        while (extent := self._extent()) is not None:
+            found = await self._cell.open_items().find(extent.prefix + position, is_own=self._is_own())
+            if (now := self._extent()) is not None and now.prefix == extent.prefix:
+                return found
+        return None
+
+    async def get(self, key: K, default: Any = None) -> Any:
+        found = await self._find(self._position(key))
+        return default if found is None else self._unpacked(found, key)[1]
+
+    async def set(self, key: K, value: V) -> None:
+        self._writable()
+        position, packed = self._position(key), self._packed(value, key)
+        is_new = await self._find(position) is None
+        items, (prefix, _, size, largest) = self._writable(), self._extent() or Extent.new(self._KIND)
+        items.changes[prefix + position] = packed
+        items.resize(self._name, Extent(prefix, 0, size + is_new, max(largest, len(packed))))
+
+    async def pop(self, key: K, default: Any = None) -> Any:
+        self._writable()
+        found = await self._find(position := self._position(key))
+        if found is None or (extent := self._extent()) is None:
+            return default
+        value, items = self._unpacked(found, key)[1], self._writable()
+        items.changes[extent.prefix + position] = None
+        items.resize(self._name, extent._replace(end=extent.end - 1))
+        return value
+
+    def items(self, after: K | None = None) -> AsyncIterator[tuple[K, V]]:
+        position, extent = "" if after is None else self._position(after), self._extent()
+        start, until = ("", "") if extent is None else (extent.prefix + position, extent.bound)
+        found = self._cell.open_items().between(start, until, extent.largest if extent else 1, self._is_own)
+
+        def decode(item: Item) -> tuple[K, V]:
+            try:
+                return self._unpacked(item[1], item[0])
+            except StoreError:
+                with contextlib.suppress(CodecError, ValueError):  # name its key, if that much loads
+                    self._unpacked(item[1], self._cell.store.codec.unpack_stored(item[1], for_migration=True)[2])
+                raise
+
+        return _Decoding(found, decode)
+
+
+def _count(method: str, number: int) -> int:
+    if operator.index(number) < 0:
+        raise ValueError(f"{method}({number}): it takes a number of items, at least 0")
+    return number
