@@ -12,9 +12,8 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import Page, expect
 
-from benchmarks.servers import Server, _free_port
 from tests.integration.web.processes import Commands, browser_page
-from tests.servers import program
+from tests.servers import Server, free_port, program
 from tests.unit.runtime.http.web_client import LIMIT, fetch
 
 pytestmark = pytest.mark.slow
@@ -59,7 +58,7 @@ def test_an_operator_finds_out_what_is_wrong(tmp_path: Path) -> None:
 
 
 def check_prometheus(nodes: list[Started], folder: Path) -> None:
-    port, config = _free_port(), folder / "prometheus.json"
+    port, config = free_port(), folder / "prometheus.json"
     job = {"job_name": "shop", "scrape_interval": "2s", "static_configs": [{"targets": [one["http"] for one in nodes]}]}
     config.write_text(json.dumps({"scrape_configs": [job]}))
     address = f"127.0.0.1:{port}"

@@ -17,7 +17,6 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.routing import Mount
 
-from benchmarks.servers import _free_port
 from ringcast import Actor, ConfigError, Node, NodeConfig, Seeds
 from ringcast.http import operations
 from ringcast.runtime.http.access import Access, is_local
@@ -25,6 +24,7 @@ from ringcast.runtime.http.exposition import METRICS
 from ringcast.runtime.http.ports import listen
 from ringcast.runtime.http.server import Server
 from ringcast.runtime.reports import shared_result
+from tests.servers import free_port
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.http.web_client import LIMIT, fetch, get, scrape
 
@@ -183,7 +183,7 @@ async def test_a_mounted_app_follows_its_node_through_restarts() -> None:
 
 async def test_workers_answer_for_each_other_and_for_no_one_else(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGCAST_GROUP", "workers")
-    address = f"127.0.0.1:{_free_port()}"
+    address = f"127.0.0.1:{free_port()}"
     async with serving(http=address) as first:
         seeds = [Seeds([first.address])]
         async with serving(http=address, discovery=seeds) as second, serving(discovery=seeds):
@@ -218,7 +218,7 @@ async def test_wrong_settings_say_what_to_do(token_file: Path, monkeypatch: pyte
     for file in (token_file, token_file.with_name("absent"), 7):
         with pytest.raises(ConfigError, match="HTTP token"):
             serving(http_token=file)
-    absent = ("dashboard", "--node", f"127.0.0.1:{_free_port()}")
+    absent = ("dashboard", "--node", f"127.0.0.1:{free_port()}")
     assert "--http-token" in (await invoke(*absent, "--http", "0.0.0.0:0")).error
     assert (await invoke(*absent)).exit_code == 1
     monkeypatch.setitem(sys.modules, "uvicorn", None)
