@@ -41,7 +41,15 @@ class Dict(ABC, Generic[K, V]):
     async def pop(self, key: K, default: R) -> V | R: ...
     @abstractmethod
     async def pop(self, key: K, default: Any = None) -> Any:
-        """Remove `key` and return its value, or `default` if it has none."""
+        """Remove `key` and return its value, or `default` if it has none. A value that does not load stays."""
+
+    @abstractmethod
+    async def discard(self, key: K) -> bool:
+        """Remove `key` without loading its value, and return whether it had one."""
+
+    @abstractmethod
+    async def clear(self) -> None:
+        """Remove all values. This is no transaction: a value that is set meanwhile may stay."""
 
     @abstractmethod
     async def setdefault(self, key: K, value: V) -> V:
@@ -63,12 +71,22 @@ class Dict(ABC, Generic[K, V]):
     async def update(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run ``fn(value, *args, **kwargs)`` where the value is, alone on that key, and return its result.
 
-        `fn` changes the value in place, or returns a new value of the dict's type. If it raises, nothing changes.
-        A missing value starts as the dict's type called without arguments.
+        `fn` changes the value in place, or returns a new value of the dict's type. What it only got out of a dict or
+        list, as with ``value.pop(…)``, is not a new value. If it raises, nothing changes. A missing value starts as the
+        dict's type called without arguments. `mutate` and `transform` say which of the two is meant.
 
         Raises:
             KeyError: If the value is missing and cannot be created that way.
+            TypeError: If the value is a number, and the result a number that the dict cannot hold.
         """
+
+    @abstractmethod
+    async def mutate(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Like `update`, but only what `fn` changes in place is stored, whatever it returns."""
+
+    @abstractmethod
+    async def transform(self, key: K, fn: Callable[Concatenate[V, P], V], /, *args: P.args, **kwargs: P.kwargs) -> V:
+        """Like `update`, but the result of `fn` is always the new value. Raise `TypeError` if it has another type."""
 
     @abstractmethod
     async def reduce(self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:
@@ -94,7 +112,11 @@ class Cache(Dict[K, V]):
 
     @abstractmethod
     async def get_or(self, key: K, make: Callable[P, Awaitable[V] | V], /, *args: P.args, **kwargs: P.kwargs) -> V:
-        """Return the value of `key`. If it is missing, one caller in the cluster runs `make` while the others wait."""
+        """Return the value of `key`. If it is missing, one caller in the cluster runs `make` while the others wait.
+
+        If the key is set, popped or cleared while `make` runs, its result goes to the callers from before that, and is
+        not stored. A value that does not load as the cache's type counts as missing.
+        """
 
 
 class SchemaOptions(TypedDict, total=False):

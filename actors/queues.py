@@ -19,10 +19,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class FailedItem(Generic[T]):
-    """An item that was put aside after its last try.
+    """An item that was put aside after its last try, or a kept topic's message that holds up a cursor.
 
     Attributes:
-        id: Identifies it for `Queue.retry` and `Queue.drop`.
+        id: Identifies it for `Queue.retry`, `Queue.drop` and `Cursor.skip`.
         item: The value that was put; its stored fields, if they do not load as the queue's type.
         error: The type and text of the last error.
         tries: How often it was tried.
@@ -34,8 +34,8 @@ class FailedItem(Generic[T]):
     tries: int
 
 
-class Queue(ABC, Generic[T]):
-    """A named queue whose items are each handled at least once, oldest first. Get one from `Node.queue`."""
+class QueueWriter(ABC, Generic[T]):
+    """The putting side of a queue, which is all that a client may use. Get one from `Client.queue`."""
 
     name: str
 
@@ -55,19 +55,36 @@ class Queue(ABC, Generic[T]):
             CallError: If the queue is unreachable for `NodeConfig.ask_timeout`; also with a `certainty`.
         """
 
+
+class Queue(QueueWriter[T]):
+    """A named queue whose items are each handled at least once, oldest first. Get one from `Node.queue`."""
+
     @abstractmethod
     def take(self) -> AbstractAsyncContextManager[T]:
         """Wait for an item, and hold it for an ``async with`` block.
 
         The item is done when the block ends. If the block raises, it is tried again after a backoff. If the task is
-        cancelled, it goes back at once, and the try is not counted.
+        cancelled, it goes back at once, and the try is not counted. A leaving node lets running blocks finish.
+
+        Raises:
+            NodeStopped: If the node leaves before there is an item.
         """
 
     @abstractmethod
     async def serve(self, handle: Callable[[T], object], *, at_once: int = 1) -> None:
         """Await ``handle(item)`` for each item, `at_once` at a time, until cancelled or until the node leaves.
 
-        Errors are logged, and count as in `take`. A leaving node lets running calls finish.
+        Errors are logged, and count as in `take`. A leaving node lets running calls finish. Each call has a task of its
+        own. A plain function runs on the event loop, so it must not block.
+        """
+
+    @property
+    @abstractmethod
+    def try_number(self) -> int:
+        """Which try of its item the caller is running, from 1. Read it in a `take` block or a handler of `serve`.
+
+        Raises:
+            RuntimeError: If the caller is not handling an item of this queue.
         """
 
     @abstractmethod
@@ -86,6 +103,22 @@ class Queue(ABC, Generic[T]):
     async def drop(self, failed: FailedItem[T] | str) -> bool:
         """Delete a failed item. Takes it or its id; returns whether it was still there."""
 
+    @abstractmethod
+    async def cancel(self, id: ActorKey) -> bool:
+        """Delete the waiting item that was put with this `id`, which can then be used again.
+
+        Returns:
+            Whether it was waiting. An item that is taken, done or put aside is not affected.
+        """
+
+    @abstractmethod
+    async def clear(self) -> int:
+        """Delete the waiting items, also delayed ones, and return their number. Taken and failed items stay."""
+
+    @abstractmethod
+    async def delete(self) -> None:
+        """Delete all items, also taken and failed ones, and forget the ids of puts. The name can be used again."""
+
 
 class QueueOptions(SchemaOptions, total=False):
     """The keywords of `Node.queue`."""
@@ -94,6 +127,7 @@ class QueueOptions(SchemaOptions, total=False):
     tries: int
     backoff: Backoff
     max_waiting: int | None
+    expose: bool
 
 
 class QueueAccess(SharedAccess):
@@ -119,10 +153,36 @@ class QueueAccess(SharedAccess):
             name: The cluster-wide name.
             of: The type of the items.
             options: ``durable=False`` names a separate queue in its owner's memory. `tries` (default 5) and `backoff`
-                apply to items taken through this object, and `max_waiting` to its puts. For `schema` and `migrate`,
-                see `Node.dict`.
+                apply to items taken through this object, and `max_waiting` to its puts. ``expose=True`` lets clients
+                put through this object, as far as their credentials allow. For `schema` and `migrate`, see `Node.dict`.
 
         Raises:
             ValueError: If an option is invalid.
         """
         return cast("Queue[Any]", self._open("queue", checked_name("queue", name), of, **options))
+
+
+class QueueWriterAccess(SharedAccess):
+    """Provides `queue` to clients."""
+
+    __slots__ = ()
+
+    @overload
+    def queue(self, name: str, of: type[T]) -> QueueWriter[T]: ...
+    @overload
+    def queue(self, name: str, of: object = ...) -> QueueWriter[Any]: ...
+    def queue(self, name: str, of: object = object) -> QueueWriter[Any]:
+        """Return the putting side of a queue that a node has opened with ``node.queue(name, …, expose=True)``.
+
+        Example::
+
+            await client.queue("mails", Mail).put(Mail("ann@example.com"))
+
+        The options of that node's queue apply. `put` raises `NotAllowed` if no node exposes the queue, or if the
+        credential lacks the pattern ``mails.put``. It waits for room in a full queue for at most `ask_timeout`.
+
+        Args:
+            name: The cluster-wide name.
+            of: The type of the items.
+        """
+        return cast("QueueWriter[Any]", self._open("queue", checked_name("queue", name), of))

@@ -1,10 +1,10 @@
-"""`Topic` and `Inbox`: the public interface of publish and subscribe."""
+"""`Topic`, `Inbox` and `Cursor`: the public interface of publish and subscribe."""
 
 from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -16,6 +16,7 @@ from typing import (
     TypeAlias,
     TypeVar,
     Union,
+    Unpack,
     cast,
     get_args,
     get_origin,
@@ -23,6 +24,8 @@ from typing import (
     overload,
 )
 
+from .dicts import SchemaOptions
+from .queues import FailedItem
 from .shared import SharedAccess, checked_name
 
 T = TypeVar("T")
@@ -30,7 +33,7 @@ T = TypeVar("T")
 WhenFull: TypeAlias = Literal["drop", "wait", "end"]
 
 TOPIC_ENDPOINT = "ringcast:Topic"
-"""The name of the built-in actor class that clients call to use a topic."""
+"""The name of the built-in actor class that clients call to use a topic, or to put into a queue."""
 
 
 class Inbox(ABC, Generic[T]):
@@ -39,10 +42,12 @@ class Inbox(ABC, Generic[T]):
     Attributes:
         missed: The number of messages that this subscriber is known to have missed.
         on_missed: A plain function that is called with each increase of `missed`, or None.
+        try_number: Which try of the latest message this is, from 1. Only a cursor of a kept topic tries again.
     """
 
     missed: int = 0
     on_missed: Callable[[int], object] | None = None
+    try_number: int = 1
 
     @abstractmethod
     async def __aenter__(self) -> Self:
@@ -59,6 +64,32 @@ class Inbox(ABC, Generic[T]):
     @abstractmethod
     async def __anext__(self) -> T:
         """Wait for the next message. On a kept topic, this also marks the previous message as done."""
+
+
+class Cursor(ABC, Generic[T]):
+    """A stored position in a kept topic. Get one from `Topic.cursor`; it can be used on any node."""
+
+    name: str
+
+    @abstractmethod
+    async def waiting(self) -> int:
+        """Return the number of kept messages that are not done at this cursor."""
+
+    @abstractmethod
+    def failed(self) -> AsyncIterator[FailedItem[T]]:
+        """Iterate over the messages that have failed or did not load, and so hold up those behind them."""
+
+    @abstractmethod
+    async def skip(self, failed: FailedItem[T] | str) -> bool:
+        """Count a failed message as done. Takes it or its id; returns whether it was still failing."""
+
+    @abstractmethod
+    async def clear(self) -> int:
+        """Skip all messages that were published so far, and return their number. Other cursors keep them."""
+
+    @abstractmethod
+    async def delete(self) -> bool:
+        """Delete the cursor, and return whether it existed. Its subscribers, if any, start again with the oldest."""
 
 
 class Topic(ABC, Generic[T]):
@@ -92,6 +123,7 @@ class Topic(ABC, Generic[T]):
             TypeError: If `message` is not of the topic's type. Nothing is sent.
             CodecError: If `message` cannot be encoded. Nothing is sent.
             MailboxFull: If a subscriber with ``when_full="wait"`` has no room within the time limit.
+            ConfigError: If the name is in use both with and without `keep`. Nothing is sent.
         """
 
     def subscribe(self, *, buffer: int = 1000, when_full: WhenFull = "drop", cursor: str | None = None) -> Inbox[T]:
@@ -116,6 +148,21 @@ class Topic(ABC, Generic[T]):
     @abstractmethod
     def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
         """Create an inbox from validated options."""
+
+    def cursor(self, name: str) -> Cursor[T]:
+        """Return the cursor of this name, to look at it, skip a message, or delete it.
+
+        Raises:
+            ValueError: If the topic is not kept, or belongs to a client.
+        """
+        raise self._has_no_cursors()
+
+    async def cursors(self) -> list[str]:
+        """Return the sorted names of a kept topic's cursors, including those that actors got without naming one."""
+        raise self._has_no_cursors()
+
+    def _has_no_cursors(self) -> ValueError:
+        return ValueError(f"cursors are managed on a node, with node.topic({self.name!r}, …, keep=seconds)")
 
     def __reduce__(self) -> NoReturn:
         """Raise `TypeError`: a topic is bound to its node."""
@@ -152,10 +199,34 @@ class TopicAccess(SharedAccess):
     __slots__ = ()
 
     @overload
-    def topic(self, name: str, of: type[T], *, keep: float | None = None, expose: bool = False) -> Topic[T]: ...
+    def topic(
+        self,
+        name: str,
+        of: type[T],
+        *,
+        keep: float | None = None,
+        expose: bool = False,
+        **options: Unpack[SchemaOptions],
+    ) -> Topic[T]: ...
     @overload
-    def topic(self, name: str, of: object = ..., *, keep: float | None = None, expose: bool = False) -> Topic[Any]: ...
-    def topic(self, name: str, of: object = object, *, keep: float | None = None, expose: bool = False) -> Topic[Any]:
+    def topic(
+        self,
+        name: str,
+        of: object = ...,
+        *,
+        keep: float | None = None,
+        expose: bool = False,
+        **options: Unpack[SchemaOptions],
+    ) -> Topic[Any]: ...
+    def topic(
+        self,
+        name: str,
+        of: object = object,
+        *,
+        keep: float | None = None,
+        expose: bool = False,
+        **options: Unpack[SchemaOptions],
+    ) -> Topic[Any]:
         """Return the topic of this name. A topic begins with its first use.
 
         Example::
@@ -168,8 +239,10 @@ class TopicAccess(SharedAccess):
         Args:
             name: The cluster-wide name.
             of: The type of the messages: a class or a union of classes.
-            keep: Seconds for which the store keeps each message. By default, messages are not stored.
+            keep: Seconds for which the store keeps each message. By default, messages are not stored. Either all
+                users of a name give it, or none.
             expose: Whether clients may publish and subscribe, as far as their credentials allow.
+            options: For a kept topic, `schema` and `migrate`; see `Node.dict`.
 
         Raises:
             TypeError: If `name` is not a string, or `of` is not a type.
@@ -179,4 +252,8 @@ class TopicAccess(SharedAccess):
             raise ValueError(f"keep={keep!r}: it takes seconds greater than 0, or None")
         if not isinstance(expose, bool):
             raise ValueError(f"expose={expose!r}: it takes True or False")
-        return cast("Topic[Any]", self._open("topic", checked_name("topic", name), of, keep, expose))
+        if unknown := options.keys() - {"schema", "migrate"}:
+            raise TypeError(f"a topic has no option {min(unknown)!r}")
+        if options and keep is None:
+            raise ValueError(f"{min(options)}= is for stored messages: give keep=seconds too")
+        return cast("Topic[Any]", self._open("topic", checked_name("topic", name), of, keep, expose, **options))

@@ -19,6 +19,7 @@ ACTORS: dict[str, str] = {
     "ringcast:MemoryQueue": "queues.ledger_owner:MemoryQueueOwner",
     "ringcast:Pool": "pools.supervisor:PoolSupervisor",
     "ringcast:Queue": "queues.ledger_owner:QueueOwner",
+    "ringcast:Relay": "topics.topics:TopicRelay",
     "ringcast:Topic": "topics.endpoint:TopicEndpoint",
     "ringcast:Topics": "topics.topics:TopicOwner",
 }
@@ -26,6 +27,7 @@ ACTORS: dict[str, str] = {
 
 SERVICES: dict[str, str] = {
     "caches": "dicts.cache_parts:Caches",
+    "kept_names": "topics.kept_names:KeptNames",
     "limiters": "locks.limiters:Limiters",
     "locks": "locks.locks:Locks",
     "pools": "pools.caller:Pools",
@@ -45,10 +47,11 @@ HANDLES: dict[str, str] = {
     "semaphore": "locks.locks:Semaphore",
     "subscriptions": "topics.subscriptions:Subscriptions",
     "topic": "topics.topics:open_topic",
+    "value_format": "value_format:ValueFormat",
 }
 """The factories for `SharedAccess._open`. Each is called with the node's `Shared` and the caller's arguments.
 
-``kept_topic`` is called with the name, type and `keep` of a topic, and returns a `Topic`.
+``kept_topic`` is called with the name, type, `keep` and schema options of a topic, and returns a `Topic`.
 """
 
 

@@ -45,6 +45,10 @@ class Items(ABC):
         if size > self.head.get("largest", PAGE_BYTES // PAGE):
             self.head["largest"] = size
 
+    def forget_sizes(self) -> None:
+        """Return to the full `page_size`, because no large value is left."""
+        self.head.pop("largest", None)
+
     async def find(self, keys: Sequence[str]) -> dict[str, bytes]:
         """Return the items that have one of these keys."""
         unchanged = [key for key in keys if key not in self.changes]

@@ -30,9 +30,13 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls, Verb
     from ..routing.router import Router
     from ..tasks.service import TaskService
+    from .queues.inventory import Inventory
 
 A = TypeVar("A")
 S = TypeVar("S", bound="Service")
+
+GUARDED_MAX = 16
+"""The number of stored objects that a node guards by name against other clusters. On a server, each costs a poll."""
 
 
 class Service:
@@ -76,17 +80,47 @@ class Shared:
         self.tasks: TaskService
         self.exposed: dict[str, Any] = {}
         """The topics that this node has opened to clients, by name."""
+        self.exposed_queues: dict[str, Any] = {}
         self._services: dict[str, Service] = {}
 
     def attach(self, host: Host, router: Router, system: NodeCalls, store: NodeStore) -> None:
         """Use the parts of a new run of the node."""
         self.host, self.router, self.system, self.store = host, router, system, store
         self._services = {}
+        self._inventory: Inventory | None = None
+        self._guarded: set[tuple[str, str]] = set()
         self._limited: set[str] = set()
         """Members that announce the feature, but whose certificates have turned out to be limited."""
         host.shared, host.kinds.built_in_class = self, built_in_class
         host.kinds.pool_ref = partial(self.open, "pool_ref")
         system.verbs["shared"] = self._answer
+
+    @property
+    def cluster(self) -> str:
+        """The name of the node's cluster."""
+        return self.system.peers.trust.cluster
+
+    @property
+    def inventory(self) -> Inventory:
+        """The counts of the queues that this node owns."""
+        if self._inventory is None:
+            self._inventory = cast("Inventory", load("queues.inventory:Inventory")(self))
+        return self._inventory
+
+    async def guard(self, class_name: str, kind: str, name: str) -> None:
+        """Register this node in the store as a user of an object, such as the ``queue`` named ``mails``.
+
+        Services that share a database may use objects of different names. Nodes that have one cluster name, and cannot
+        be members of one cluster, share none.
+
+        Raises:
+            StoreError: If a living node that this one cannot join uses the object.
+        """
+        if (kind, name) not in self._guarded:
+            await self.store.register(f"{class_name} of cluster {self.cluster!r}")
+            if len(self._guarded) < GUARDED_MAX:
+                await self.store.register(f"{kind} {name!r}")
+                self._guarded.add((kind, name))
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:
         """Create the handle that the catalog lists as `what`."""
@@ -158,6 +192,8 @@ class Shared:
     def view_changed(self, view: View) -> None:
         """Pass a new view to the services."""
         self._limited &= self.host.kinds.members.keys()
+        if self.store.store_id is not None or self._inventory is not None:
+            self.inventory.view_changed()
         for service in list(self._services.values()):
             service.view_changed(view)
 

@@ -1,7 +1,12 @@
-"""The parts of caches. Those of one cache on one node share an `Lru`, so a value may be larger than a part's share."""
+"""The parts of caches. Those of one cache on one node share an `Lru`, so a value may be larger than a part's share.
+
+A caller that misses a key gets a *token*, without which it cannot store what it has made. Each change of the key voids
+the token, so a value that was computed before an invalidation is not stored after it.
+"""
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
@@ -21,6 +26,9 @@ if TYPE_CHECKING:
 
 SWEEP = 60.0
 """Minimum seconds between a part's searches for expired values."""
+
+TOKENS_MAX = 1024
+"""The tokens that a part keeps. Beyond that it voids the oldest, which usually belongs to a caller that has failed."""
 
 
 class _Memory:
@@ -43,8 +51,8 @@ class Caches(Service):
         """Start empty."""
         super().__init__(shared)
         self.memories: defaultdict[str, _Memory] = defaultdict(_Memory)
-        self.making: dict[tuple[str, str], tuple[asyncio.Future[bytes], Signal]] = {}
-        """The calls of `Cache.get_or` that others on this node wait for, by cache and key."""
+        self.making: dict[tuple[str, str, str | None], tuple[asyncio.Future[bytes], Signal]] = {}
+        """The calls of `Cache.get_or` that others on this node wait for, by cache, key and token."""
 
     def view_changed(self, view: View) -> None:
         """Have the budgets recomputed."""
@@ -68,13 +76,41 @@ class CachePart(Part, name="ringcast:Cache", idle_after=None):
         self._memory = shared_of(self).service(Caches).memories[self._name]
         self._keys = self._memory.keys[self._number]
         self._sweeper: Timer | None = None
+        self._tokens: dict[str, str] = {}
+        self._token_numbers = itertools.count()
         self._clear()
 
     async def on_stop(self, reason: str) -> None:
         """Free the memory."""
         self._clear()
 
+    async def clear(self) -> bool:
+        """See `Part`."""
+        self._clear()
+        return True
+
+    async def pop(self, key: str) -> bytes | None:
+        """See `Part`. This voids the token even if there is no value yet."""
+        self._tokens.pop(key, None)
+        return await super().pop(key)
+
+    async def look_up(self, key: str) -> tuple[bytes | None, str]:
+        """Return a value or None, and the token for `fill`."""
+        if key not in self._tokens:
+            if len(self._tokens) >= TOKENS_MAX:
+                del self._tokens[next(iter(self._tokens))]
+            self._tokens[key] = f"{self.context.epoch} {next(self._token_numbers)}"
+        return await self.get(key), self._tokens[key]
+
+    async def fill(self, key: str, token: str, value: bytes, limits: Any) -> bytes | None:
+        """Store a value if the token is valid. Otherwise return the value that the key has instead, if any."""
+        if self._tokens.get(key) != token:
+            return await self.get(key)
+        await self._write({key: value}, limits)
+        return None
+
     def _clear(self) -> None:
+        self._tokens.clear()
         for key in list(self._keys):
             self._memory.lru.discard((self._number, key))
 
@@ -91,6 +127,7 @@ class CachePart(Part, name="ringcast:Cache", idle_after=None):
     async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
         lru = self._memory.lru
         for key, value in changes.items():
+            self._tokens.pop(key, None)
             if value is None:
                 lru.discard((self._number, key))
                 continue

@@ -6,8 +6,11 @@ that its own process has declared with `task`.
 
 from __future__ import annotations
 
+import copy
 import inspect
+import weakref
 from collections.abc import Callable, Sequence
+from numbers import Number
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -74,24 +77,77 @@ def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list
     return ValueFormat(shared, what, of, schema, functions[0]), functions[1:]
 
 
-def updated(form: ValueFormat, key: Any, stored: bytes | None, fn: Callable[[Any], Any]) -> tuple[bytes, Any]:
-    """Run `fn` on a stored or a new value. Return what to store, and its result; see `Dict.update`."""
+def updated(
+    form: ValueFormat, key: Any, stored: bytes | None, fn: Callable[[Any], Any], method: str
+) -> tuple[bytes, Any]:
+    """Run `fn` on a stored or a new value, for the `Dict` method of this name. Return what to store, and its result."""
     value = _new_value(form, key) if stored is None else form.unpack(stored)[1]
     before = form.pack(value, key)
-    result = fn(value)
+    result, is_part = _call_watching(fn, value) if method == "update" else (fn(value), False)
     if inspect.iscoroutine(result):
         result.close()
-        raise TypeError(f"{form.what}: the function of update must not return a coroutine")
+        raise TypeError(f"{form.what}: the function of {method} must not return a coroutine")
+    if method == "transform":
+        return form.pack(form.successor(value, result), key), result
     after = form.pack(value, key)
-    if result is value or not _replaces(form, value, result):
+    if method == "mutate" or result is value or is_part:
         return after, result
-    returned = form.pack(result, key)
+    if not _replaces(form, value, result):
+        if _is_number(value) and _is_number(result):
+            raise TypeError(
+                f"{form.what} cannot hold {result!r:.100}, which the function returned for {key!r:.100}, so nothing "
+                f"was stored. Convert it to {type(value).__name__}, or use mutate if it is only to be returned"
+            )
+        return after, result
+    returned = form.pack(form.successor(value, result), key)
     if after not in (before, returned):
         raise TypeError(
             f"{form.what}: the function changed the value of {key!r:.100} in place, and also returned another of the "
-            f"dict's type, so neither was stored. Do one of the two, or wrap the result in a tuple"
+            f"dict's type, so neither was stored. Use mutate to store the first, or transform for the second"
         )
     return returned, result
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, Number) and not isinstance(value, bool)
+
+
+class _WatchedDict(dict[Any, Any]):
+    """A dict that notes the defaults it returns. Nothing else tells ``d.pop("absent", {})`` from a new, empty dict."""
+
+    returned: list[object]
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        self.returned.append(found := super().get(key, default))
+        return found
+
+    def pop(self, key: Any, /, *default: Any) -> Any:
+        self.returned.append(found := super().pop(key, *default))
+        return found
+
+    def __reduce_ex__(self, protocol: object) -> Any:
+        return dict, (), None, None, iter(self.items())
+
+
+def _call_watching(fn: Function, value: Any) -> tuple[Any, bool]:
+    """Return ``fn(value)``, and whether that is only something that it got out of the value, a dict or a list."""
+    if value.__class__ is list:
+        parts = list(value)
+        result = fn(value)
+        return result, any(result is part for part in (*parts, *value))
+    if value.__class__ is not dict:
+        return fn(value), False
+    watched = _WatchedDict(value)
+    parts = watched.returned = list(value.values())
+    result = fn(watched)
+    value.clear()
+    value.update(watched)
+    is_part = any(result is part for part in (*parts, *value.values()))
+    reference = weakref.ref(watched)
+    del watched
+    if (kept := reference()) is not None and not inspect.iscoroutine(result):  # the result may contain it
+        result = copy.deepcopy(result, {id(kept): value})
+    return result, is_part
 
 
 def _replaces(form: ValueFormat, value: object, result: object) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import inspect
 import weakref
@@ -12,7 +13,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
-from ringcast.errors import Unreachable
+from ringcast.errors import MAYBE_EXECUTED, RingcastError, StoreError, Unreachable
 
 from ....actors.actor import actor_type
 from ....actors.dicts import Cache, Dict
@@ -152,7 +153,32 @@ class DictHandle(Handle, Dict[Any, Any]):
     async def pop(self, key: Any, default: Any = None) -> Any:
         """See `Dict`."""
         part, text = self._locate(key)
-        return self._value(await part.pop(text), default)
+        if await self.get(key, _MISSING) is _MISSING:  # raises, before anything is changed, if it does not load
+            return default
+        packed = await part.pop(text)
+        try:
+            return self._value(packed, default)
+        except StoreError as error:  # other code has just replaced the value
+            try:
+                await part.setdefault(text, cast("bytes", packed), self._limits)
+            except RingcastError as failure:
+                what = f"{error.args[0]}. The value of {key!r:.100} was removed, and could not be put back: {failure}"
+                raise StoreError(what, certainty=MAYBE_EXECUTED) from error
+            raise
+
+    async def discard(self, key: Any) -> bool:
+        """See `Dict`."""
+        part, text = self._locate(key)
+        return await part.pop(text) is not None
+
+    async def clear(self) -> None:
+        """See `Dict`."""
+
+        async def clear(part: Part) -> None:
+            while not await part.clear():
+                pass
+
+        await _each(clear, list(map(self._part, range(PARTS))))
 
     async def setdefault(self, key: Any, value: Any) -> Any:
         """See `Dict`."""
@@ -176,7 +202,8 @@ class DictHandle(Handle, Dict[Any, Any]):
             by_part.setdefault(part, []).append(text)
         answers = await _each(lambda part: part.get_many(by_part[part]), list(by_part))
         found = {text: value for answer in answers for text, value in answer.items()}
-        return {key: self._value(found[text]) for text, key in wanted.items() if text in found}
+        values = ((key, self._value(found.get(text), _MISSING)) for text, key in wanted.items())
+        return {key: value for key, value in values if value is not _MISSING}
 
     async def set_many(self, values: Mapping[Any, Any] | Iterable[tuple[Any, Any]]) -> None:
         """See `Dict`."""
@@ -210,6 +237,20 @@ class DictHandle(Handle, Dict[Any, Any]):
         part, text = self._locate(key)
         return await self._with_code(
             lambda code: part.update(code, text, plain_key(key), args, kwargs, self._limits), fn
+        )
+
+    async def mutate(self, key: Any, fn: Function, /, *args: Any, **kwargs: Any) -> Any:
+        """See `Dict`."""
+        return await self._change("mutate", key, fn, args, kwargs)
+
+    async def transform(self, key: Any, fn: Function, /, *args: Any, **kwargs: Any) -> Any:
+        """See `Dict`."""
+        return await self._change("transform", key, fn, args, kwargs)
+
+    async def _change(self, method: str, key: Any, fn: Function, args: Any, kwargs: Any) -> Any:
+        part, text = self._locate(key)
+        return await self._with_code(
+            lambda code: part.change(method, code, text, plain_key(key), args, kwargs, self._limits), fn
         )
 
     async def reduce(self, fn: Function, combine: Function, *, workers: bool = False) -> Any:
@@ -281,16 +322,28 @@ class CacheHandle(DictHandle, Cache[Any, Any]):
             raise ValueError("ttl=0: it takes seconds greater than 0, or None")
         self._limits = ttl, checked_count("max_bytes", max_bytes)
 
+    def _value(self, packed: bytes | None, default: Any = None) -> Any:
+        """Return a value, or `default` if it is missing or does not load, as when another release has written it."""
+        with contextlib.suppress(StoreError):
+            return super()._value(packed, default)
+        return default
+
+    async def pop(self, key: Any, default: Any = None) -> Any:
+        """See `Dict`. This invalidates the key, whether or not it has a value that loads."""
+        part, text = self._locate(key)
+        return self._value(await part.pop(text), default)
+
     async def get_or(self, key: Any, make: Function, /, *args: Any, **kwargs: Any) -> Any:
         """See `Cache`. Callers on one node share the outcome of the first. If that is cancelled, the next goes on."""
         if (found := await self.get(key, _MISSING)) is not _MISSING:
             return found
-        making, name = self._shared.service(Caches).making, (self.name, key_text(key))
+        _, token = await self._look_up(key)
+        making, name = self._shared.service(Caches).making, (self.name, key_text(key), token)
         while name in making:
             first, ended = making[name]
             await ended.wait()
-            if not first.cancelled():
-                return self._value(first.result())
+            if not first.cancelled() and (found := self._value(first.result(), _MISSING)) is not _MISSING:
+                return found
         outcome, ended = making[name] = self._shared.host.loop.create_future(), Signal()
         try:
             outcome.set_result(await self._make(key, lambda: make(*args, **kwargs)))
@@ -300,15 +353,34 @@ class CacheHandle(DictHandle, Cache[Any, Any]):
             del making[name]
             outcome.cancel()
             ended()
-        return self._value(outcome.result())
+        return self._format.unpack(outcome.result())[1]
+
+    async def _look_up(self, key: Any) -> tuple[bytes | None, str | None]:
+        """Return the value if it loads, and the token for storing one. A part of an earlier release has no tokens."""
+        part, text = self._locate(key)
+        try:
+            packed, token = await cast("CachePart", part).look_up(text)
+        except Unreachable as error:
+            if "has no message" not in str(error):
+                raise
+            packed, token = await part.get(text), None
+        return self._if_it_loads(packed), token
+
+    def _if_it_loads(self, packed: bytes | None) -> bytes | None:
+        return None if self._value(packed, _MISSING) is _MISSING else packed
 
     async def _make(self, key: Any, make: Callable[[], Any]) -> bytes:
         """Make and store a value under a cluster-wide lock, unless another node has meanwhile."""
         part, text = self._locate(key)
         digest = hashlib.blake2b(ascii((self.name, text)).encode(), digest_size=16).hexdigest()
-        async with self._shared.open("semaphore", "lock", f"ringcast:cache:{digest}", 1, None, False):
-            if (packed := await part.get(text)) is None:
-                value = make()
-                packed = self._pack(key, await value if inspect.isawaitable(value) else value)
-                packed = await part.setdefault(text, packed, self._limits) or packed
-            return packed
+        async with self._shared.open("semaphore", "lock", f"ringcast:cache:{digest}", 1, None, None):
+            packed, token = await self._look_up(key)
+            if packed is not None:
+                return packed
+            value = make()
+            packed = self._pack(key, await value if inspect.isawaitable(value) else value)
+            if token is None:
+                other = await part.setdefault(text, packed, self._limits)
+            else:
+                other = await cast("CachePart", part).fill(text, token, packed, self._limits)
+            return self._if_it_loads(other) or packed

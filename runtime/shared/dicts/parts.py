@@ -44,6 +44,10 @@ class Part(Actor, ABC, name="ringcast:Part"):
     @abstractmethod
     async def _values(self) -> list[bytes]: ...
 
+    @abstractmethod
+    async def clear(self) -> bool:
+        """Remove some values, and return whether none is left."""
+
     async def get(self, key: str) -> bytes | None:
         """Return a value. This is not read_only, because that would cost a task for each call."""
         return (await self._read([key])).get(key)
@@ -76,9 +80,15 @@ class Part(Actor, ABC, name="ringcast:Part"):
 
     async def update(self, code: list[Any], text: str, key: Any, args: Any, kwargs: Any, limits: Any) -> Any:
         """See `Dict.update`."""
+        return await self.change("update", code, text, key, args, kwargs, limits)
+
+    async def change(
+        self, method: str, code: list[Any], text: str, key: Any, args: Any, kwargs: Any, limits: Any
+    ) -> Any:
+        """Run `Dict.update`, `Dict.mutate` or `Dict.transform`."""
         form, [fn] = load_functions(shared_of(self), code)
         stored = await self.get(text)
-        changed, result = updated(form, key, stored, lambda value: fn(value, *args, **kwargs))
+        changed, result = updated(form, key, stored, lambda value: fn(value, *args, **kwargs), method)
         if changed != stored:
             await self._write({text: changed}, limits)
         return result
@@ -131,6 +141,7 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         """Start with nothing in memory."""
         self._recent = Lru[str]()
         """Values that were read from the items."""
+        self._is_guarded = False
 
     def initial_state(self) -> dict[str, Any]:
         """Start with an empty buffer."""
@@ -139,6 +150,11 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
     @cached_property
     def _items(self) -> StoredItems:
         return StoredItems(self)
+
+    async def _guard(self) -> None:
+        """Raise `StoreError` if another cluster uses the dict."""
+        await shared_of(self).guard("ringcast:Dict", "dict", self.context.key[0])
+        self._is_guarded = True
 
     def _in_memory(self, key: str) -> bytes | None:
         buffered: str | None = self.state["buffer"].get(key)
@@ -149,9 +165,11 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
 
     async def get(self, key: str) -> bytes | None:
         """See `Part`. A recent value is returned without the work of a bulk read."""
-        return self._in_memory(key) or await super().get(key)
+        return (self._is_guarded and self._in_memory(key)) or await super().get(key)
 
     async def _read(self, keys: list[str]) -> dict[str, bytes]:
+        if not self._is_guarded:
+            await self._guard()
         found = {key: value for key in keys if (value := self._in_memory(key)) is not None}
         if len(found) < len(keys):
             for key, value in (await self._items.find([key for key in keys if key not in found])).items():
@@ -161,6 +179,8 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
 
     async def set(self, *keys_and_values: Any) -> None:
         """Store small values, each after its key. Unlike a dict, such arguments need no copy in a local call."""
+        if not self._is_guarded:
+            await self._guard()
         items = self._items  # a store without items fails the first set, not a later one
         buffer, size, parts = self.state["buffer"], 0, iter(keys_and_values)
         for key in parts:
@@ -171,8 +191,19 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
             self._stage(items, self._buffered())
 
     async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
+        await self._guard()
         self._items.note_size(max((len(value) for value in changes.values() if value), default=0))
         self._stage(self._items, self._buffered() | changes)
+
+    async def clear(self) -> bool:
+        """See `Part`."""
+        await self._guard()
+        page, after = await self._items.page("")
+        if keys := [*self.state["buffer"], *(key for key, _ in page)]:
+            self._stage(self._items, dict.fromkeys(keys))
+        if after is None:
+            self._items.forget_sizes()
+        return after is None
 
     def _stage(self, items: StoredItems, changes: Mapping[str, bytes | None]) -> None:
         """Write changes, which include the whole buffer, with this turn's save."""
@@ -182,6 +213,7 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         items.stage(tuple(changes.items()))
 
     async def _values(self) -> list[bytes]:
+        await self._guard()
         buffer = self._buffered()
         stored = [value async for page in self._items.pages("") for key, value in page if key not in buffer]
         return [*stored, *buffer.values()]

@@ -247,6 +247,10 @@ class LimiterState(MemberState):
         """Whether this member uses a limiter or keeps a checkpoint."""
         return bool(self.allowances or self._checkpoints)
 
+    def period_of(self, name: str) -> float | None:
+        """Return the period of a limiter whose entries still count anywhere in the cluster, or None."""
+        return self._checkpoints[name].period if name in self._checkpoints else None
+
     def want(self, name: str, limit: int, period: float, waiting: int) -> None:
         """Ask for a share for `waiting` entries. It is larger if the previous share has just been used up."""
         allowance = self.allowances[name]

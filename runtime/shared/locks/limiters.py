@@ -7,6 +7,7 @@ import math
 from typing import Any
 
 from ringcast.clock import monotonic
+from ringcast.errors import ConfigError
 
 from ...flow.wakeup import Line, Signal
 from ..owner import RETRY, OwnedService, Owner, shard_of
@@ -136,6 +137,14 @@ class Limiter:
         self._shared.require_member(self._what)
         limiters, timeout = self._shared.service(Limiters), self._timeout
         queue = limiters.queues.get(self._name)
+        in_use = limiters.link(shard_of(self._name)).state.period_of(self._name)
+        if in_use is None and queue is not None and queue.waiters:
+            in_use = queue.period
+        if in_use not in (None, self._period):
+            raise ConfigError(
+                f"{self._what}: the name is in use with a period of {in_use:g} s. Give each period a name of its own, "
+                f"and enter both limiters to keep to both rates"
+            )
         if queue is None:
             queue = limiters.queues[self._name] = WaitQueue(limiters, self._name)
         if (queue.limit, queue.period) != (self._limit, self._period):

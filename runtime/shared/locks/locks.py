@@ -213,8 +213,10 @@ class Locks(OwnedService[LockState]):
 class Semaphore:
     """The result of `Node.lock` and `Node.semaphore`."""
 
-    def __init__(self, shared: Shared, kind: str, name: str, places: int, timeout: float | None, durable: bool) -> None:
-        """Describe the lock; this sends nothing."""
+    def __init__(
+        self, shared: Shared, kind: str, name: str, places: int, timeout: float | None, durable: bool | None
+    ) -> None:
+        """Describe the lock; this sends nothing. With ``durable=None`` it never waits for the store."""
         self._shared, self._places, self._timeout, self._is_durable = shared, places, timeout, durable
         self._key, self._what, self._shard = f"{kind} {name}", f"{kind} {name!r}", shard_of(name)
         self._holds: dict[object, list[Hold]] = {}
@@ -234,7 +236,7 @@ class Semaphore:
             raise RuntimeError(f"this task already holds {self._what}, and would wait for itself: it is not reentrant")
         link, timeout = locks.link(self._shard), self._timeout
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
-        is_durable = self._is_durable or locks.has_store
+        is_durable = self._is_durable is not None and (self._is_durable or locks.has_store)
         ticket = link.state.take(self._key, self._places, is_durable, timeout == 0, link.interrupt)
         try:
             if (ask := link.flush()) is not None:

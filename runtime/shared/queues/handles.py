@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextvars import ContextVar
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ringcast.errors import StoreError
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 
 from ....actors.queues import FailedItem, Queue
 from ....actors.supervision import Backoff
+from ....actors.turn import running_turn
 from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
 from .ledger_session import Session, Sessions, Taking, session_of, withdraw
@@ -20,6 +24,12 @@ if TYPE_CHECKING:
     from ..shared import Shared
 
 T = TypeVar("T")
+
+WARNING_PAUSE = 60.0
+"""Seconds between two warnings about items that need newer code."""
+
+_try_numbers: ContextVar[Mapping[str, int]] = ContextVar("try_numbers", default=MappingProxyType({}))
+"""The try of the item that is being handled, by the name of its queue."""
 
 
 class QueueHandle(Handle, Queue[T]):
@@ -35,32 +45,47 @@ class QueueHandle(Handle, Queue[T]):
         tries: int = 5,
         backoff: Backoff = Backoff(),  # noqa: B008 (immutable)
         max_waiting: int | None = None,
+        expose: bool = False,
         **schema: Any,
     ) -> None:
         """See `Node.queue`."""
         super().__init__(shared, "queue", name, of, **schema)
-        if not isinstance(durable, bool):
-            raise ValueError(f"durable={durable!r:.100}: it takes True or False")
+        for option, value in (("durable", durable), ("expose", expose)):
+            if not isinstance(value, bool):
+                raise ValueError(f"{option}={value!r:.100}: it takes True or False")
         if not isinstance(backoff, Backoff):
             raise ValueError(f"backoff={backoff!r:.100}: it takes Backoff(first=…, limit=…)")
         self._tries, self._backoff = checked_count("tries", tries), backoff
         self._max_waiting = None if max_waiting is None else checked_count("max_waiting", max_waiting)
         self._owner: LedgerOwner = shared.ref(QueueOwner if durable else MemoryQueueOwner, name)
+        self._quiet_until = 0.0
+        if expose:
+            shared.exposed_queues[name] = self
 
     def _session(self) -> Session:
         return session_of(self._shared, self._owner, self._what)
 
     async def put(self, item: T, *, delay: float = 0.0, id: ActorKey | None = None) -> None:
         """See `Queue`."""
-        value, seconds = self._format.pack(item), checked_seconds("delay", delay)
-        await self._session().put([value, seconds, None if id is None else key_text(id), self._max_waiting])
+        entry = self._entry(item, delay=delay, id=id)
+        await self._session().put(entry, self._max_waiting)
+
+    def _entry(self, item: T, *, delay: float = 0.0, id: ActorKey | None = None) -> list[Any]:
+        value, seconds = self._format.pack(item, self._format.hint(item)), checked_seconds("delay", delay)
+        return [value, seconds, None if id is None else key_text(id), self._max_waiting]
+
+    def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        """Return the owner's message and its arguments that do what `put` does; for `Context.send`."""
+        if method != "put":
+            raise TypeError(f"send takes the method put of {self._what}, not {method}")
+        return self._owner.add, (self._entry(*args, **kwargs),)
 
     def take(self) -> _Block[T]:
         """See `Queue`."""
         return _Block(self)
 
     async def _next(self) -> tuple[Taking, T]:
-        """Wait for an item. One that does not load counts as a failed try, so it cannot stop the takers."""
+        """Wait for an item. One that does not load goes back, so it cannot stop the takers."""
         while True:
             taker = self._session().want(self._tries)
             try:
@@ -70,11 +95,31 @@ class QueueHandle(Handle, Queue[T]):
                 raise
             if not taking.begin():
                 continue
+            [packed] = taking.grant.values
             try:
-                return taking, self._format.unpack(taking.grant.values[0])[1]
+                return taking, self._format.unpack(packed)[1]
             except StoreError as error:
-                self._log_failure(taking, error)
-                taking.fail(error, self._backoff)
+                if self._format.is_newer(packed):
+                    self._postpone(taking, error)
+                else:
+                    self._log_failure(taking, error)
+                    taking.fail(error, self._backoff)
+
+    def _postpone(self, taking: Taking, error: StoreError) -> None:
+        taking.postpone(error)
+        if monotonic() >= self._quiet_until:
+            self._quiet_until = monotonic() + WARNING_PAUSE
+            self._shared.host.log.warning("a queue's item waits for newer code", queue=self.name, error=str(error))
+
+    @property
+    def try_number(self) -> int:
+        """See `Queue`."""
+        if (number := _try_numbers.get().get(self.name)) is None:
+            raise RuntimeError(f"{self._what}: read try_number in a block of take(), or in the handler of serve()")
+        return number
+
+    def _note_try(self, taking: Taking) -> None:
+        _try_numbers.set({**_try_numbers.get(), self.name: taking.grant.tries + 1})
 
     def _log_failure(self, taking: Taking, error: BaseException) -> None:
         log, tries = self._shared.host.log, taking.grant.tries + 1
@@ -111,8 +156,8 @@ class QueueHandle(Handle, Queue[T]):
             taking, item = await self._next()
             service.serving[task] = True
             try:
-                if inspect.isawaitable(result := handle(item)):
-                    await result
+                # In a task of its own, because a handler can cancel its task, or leave it marked as being cancelled.
+                await asyncio.create_task(self._handle(handle, taking, item))
             except BaseException as error:
                 if task.cancelling() or not isinstance(error, Exception | asyncio.CancelledError):
                     taking.release()
@@ -122,6 +167,11 @@ class QueueHandle(Handle, Queue[T]):
             else:
                 taking.finish()
             service.serving[task] = False
+
+    async def _handle(self, handle: Callable[[T], object], taking: Taking, item: T) -> None:
+        self._note_try(taking)
+        if inspect.isawaitable(result := handle(item)):
+            await result
 
     async def waiting(self) -> int:
         """See `Queue`."""
@@ -137,17 +187,39 @@ class QueueHandle(Handle, Queue[T]):
 
     async def retry(self, failed: FailedItem[T] | str) -> bool:
         """See `Queue`."""
-        return bool(await self._session().command("retry", _id_of(failed)))
+        return bool(await self._session().command("retry", id_of(failed)))
 
     async def drop(self, failed: FailedItem[T] | str) -> bool:
         """See `Queue`."""
-        return bool(await self._session().command("drop", _id_of(failed)))
+        return bool(await self._session().command("drop", id_of(failed)))
+
+    async def cancel(self, id: ActorKey) -> bool:
+        """See `Queue`."""
+        return bool(await self._session().operate("cancel", key_text(id)))
+
+    async def clear(self) -> int:
+        """See `Queue`."""
+        return await self._clear("waiting")
+
+    async def delete(self) -> None:
+        """See `Queue`."""
+        for what in ("ids", "unfinished", "failed"):
+            await self._clear(what)
+        await self._session().operate("deleted")
+
+    async def _clear(self, what: str) -> int:
+        total, start = await self._session().operate("clear", what, None)
+        while start is not None:
+            count, start = await self._session().operate("clear", what, start)
+            total += count
+        return int(total)
 
 
-def _id_of(failed: FailedItem[Any] | str) -> str:
+def id_of(failed: FailedItem[Any] | str) -> str:
+    """Return the id of a failed item, which may be given as that id."""
     id = failed.id if isinstance(failed, FailedItem) else failed
     if not isinstance(id, str) or not id.isprintable():
-        raise TypeError(f"retry and drop take what failed() yields, or its id; not {failed!r:.100}")
+        raise TypeError(f"expected what failed() yields, or its id; not {failed!r:.100}")
     return id
 
 
@@ -162,13 +234,27 @@ class _Block(Generic[T]):
         if self._is_entered:
             raise RuntimeError("call take() once for each item")
         self._is_entered = True
-        self._taking, item = await self._queue._next()
+        queue, is_in_turn = self._queue, running_turn() is not None
+        taking, item = await queue._next()
+        host = taking.session.host
+        if not is_in_turn:
+            if host.is_leaving:
+                taking.release()
+                why = f"{queue._what}: node {host.node_id} is leaving its cluster"
+                raise NodeStopped(why, certainty=NOT_SENT, node=host.node_id)
+            taking.session.service.blocks.add(taking)
+        self._taking, self._outer_tries = taking, _try_numbers.get()
+        queue._note_try(taking)
         return item
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        taking, service = self._taking, self._taking.session.service
+        _try_numbers.set(self._outer_tries)
+        service.blocks.discard(taking)
+        service.block_ended()
         if error is None:
-            await self._taking.finish()
+            await taking.finish()
         elif isinstance(error, Exception):
-            await self._taking.fail(error, self._queue._backoff)
+            await taking.fail(error, self._queue._backoff)
         else:
-            self._taking.release()
+            taking.release()

@@ -10,13 +10,16 @@ to a new owner:
   so a late result changes nothing. Time alone takes nothing away.
 
 Takers ask within a *lane*: a queue's lane is the taker's number of tries, and a log's is a cursor or a position.
+
+Owners and nodes of earlier releases read the same requests and items, and accept no further fields in them. What is new
+therefore goes into items of its own, into the head, or into `Ledger.operations`.
 """
 
 from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -35,6 +38,12 @@ BATCH, BATCH_BYTES = 512, 1 << 20
 
 _ACCOUNT = "z"
 """The key prefix of accounts. They sort last, so that loading them reads nothing else."""
+
+CHECK = 4.0
+"""Seconds without a write after which an owner looks whether a node outside its view has written the row."""
+
+TOO_NEW = "written by newer code: "
+"""How the error of a result begins if the taker's code is older than the item. That is not counted as a try."""
 
 
 class Request(NamedTuple):
@@ -105,7 +114,11 @@ class Ledger(ABC):
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
         """Unix time, shifted so that it never goes back, even when the new owner's clock is behind."""
+        self.operations: dict[str, Callable[..., Awaitable[Any]]] = {"leaving": self._note_leaving}
+        """What `Session.operate` can ask for, by name."""
         self._shift = 0.0
+        self._stored_accounts: set[str] = set()
+        self._checked = math.inf
 
     @property
     def expires(self) -> float:
@@ -114,19 +127,63 @@ class Ledger(ABC):
 
     async def load(self) -> None:
         """Read the accounts."""
-        async for page in self.items.pages(_ACCOUNT):
-            self.accounts |= {key[1:]: Account(*decode(value)) for key, value in page}
+        self.accounts = await self._read_accounts()
+        self._stored_accounts = set(self.accounts)
 
-    async def advance(self, now: float, members: Collection[str]) -> None:
-        """Follow the clock and the view: delete a page of what has expired, and take back what lost nodes held."""
+    async def _read_accounts(self) -> dict[str, Account]:
+        return {key[1:]: Account(*decode(value)) async for page in self.items.pages(_ACCOUNT) for key, value in page}
+
+    async def advance(self, now: float, members: Collection[str] | None) -> None:
+        """Follow the clock and the view: delete a page of what has expired, and take back what lost nodes held.
+
+        Args:
+            now: The Unix time.
+            members: The senders of the view, or None to leave all accounts as they are.
+        """
         self._shift = max(self._shift, self.now - now)
         self.now = max(now + self._shift, self.now)
         if self.expires <= self.now:
             self.head["expires"] = await self._expire()
+        if members is None:
+            return
+        await self._check_ownership()
+        leaving: list[str] = self.head.pop("leaving", [])
         for sender in [sender for sender in self.accounts if sender not in members]:
             self.items.set(_ACCOUNT + sender, None)
-            for key, lane in self.accounts.pop(sender).held.items():
-                await self._give_back(key, lane, (f"node {sender.rpartition(' ')[0]} was lost while it held this", 0.0))
+            self._stored_accounts.discard(sender)
+            held, error = (
+                self.accounts.pop(sender).held,
+                f"node {sender.rpartition(' ')[0]} was lost while it held this",
+            )
+            for key, lane in held.items():
+                if sender in leaving:
+                    await self._give_back(key, lane, None)
+                else:
+                    await self._lose(key, lane, error, is_alone=len(held) == 1)
+        if leaving := [sender for sender in leaving if sender in members]:
+            self.head["leaving"] = leaving
+
+    async def _check_ownership(self) -> None:
+        """Force a write if another owner has changed the accounts. Only a write is fenced, and so reloads the row."""
+        if self.now - self._checked > CHECK:
+            if (await self._read_accounts()).keys() != self._stored_accounts:
+                self.items.set(_ACCOUNT, None)
+            self._checked = self.now
+        self._checked = min(self._checked, self.now)
+
+    async def _note_leaving(self, sender: str) -> None:
+        """Have whatever a node still holds at its end go back without counting a try."""
+        self.head["leaving"] = sorted({*self.head.get("leaving", ()), sender})
+
+    async def commit(self) -> None:
+        """Write the changes."""
+        if self.items.changes:
+            self.head["clock"] = self._checked = self.now
+            await self.items.commit()
+
+    async def add(self, entry: Any) -> bool:
+        """Add an entry that no account numbers, and return whether there was room."""
+        return bool(await self._add([entry]))
 
     async def exchange(self, sender: str, request: Request) -> Response | None:
         """Apply a member's request. Return None if a later one has overtaken it."""
@@ -141,10 +198,23 @@ class Ledger(ABC):
             account.last_put = puts[added - 1][0]
         grants = await self._grant(account, request.wants)
         if request.is_retry or self.items.changes or before != (account.last_put, list(account.held)):
-            self.items.set(_ACCOUNT + sender, encode([account.number, account.last_put, account.held]))
+            self._save_account(sender)
             self.head["clock"] = self.now
-        due = min((self.due(lane) for lane, _ in request.wants), default=math.inf)
+        due = min((self.due(lane, account.held) for lane, _ in request.wants), default=math.inf)
         return Response(account.last_put, grants, due - self.now)
+
+    def _save_account(self, sender: str) -> None:
+        account = self.accounts[sender]
+        self.items.set(_ACCOUNT + sender, encode([account.number, account.last_put, account.held]))
+        self._stored_accounts.add(sender)
+
+    def _revoke(self, keys: Collection[str]) -> None:
+        """Take keys off the accounts, so that their holders' results change nothing."""
+        for sender, account in self.accounts.items():
+            if revoked := [key for key in keys if key in account.held]:
+                for key in revoked:
+                    del account.held[key]
+                self._save_account(sender)
 
     async def _settle(self, account: Account, request: Request) -> None:
         for key, failure in request.results:
@@ -159,7 +229,7 @@ class Ledger(ABC):
         size = 0
         for lane, count in wants:
             for _ in range(min(count, BATCH)):
-                if size >= BATCH_BYTES or (grant := await self._take(lane)) is None:
+                if size >= BATCH_BYTES or (grant := await self._take(lane, account.held)) is None:
                     break
                 if grant.key:
                     account.held[grant.key] = lane
@@ -172,8 +242,8 @@ class Ledger(ABC):
         return True
 
     @abstractmethod
-    def due(self, lane: Lane) -> float:
-        """Return the earliest time at which the lane may have something to take. It may be too early, never late."""
+    def due(self, lane: Lane, held: Collection[str] = ()) -> float:
+        """Return when the lane may have something for a node that holds `held`. It may be too early, never late."""
 
     @abstractmethod
     async def command(self, verb: str, argument: Any) -> Any:
@@ -184,8 +254,8 @@ class Ledger(ABC):
         """Add entries until there is no room; return how many were accepted."""
 
     @abstractmethod
-    async def _take(self, lane: Lane) -> Grant | None:
-        """Return what the lane's next taker gets, if anything."""
+    async def _take(self, lane: Lane, held: Collection[str]) -> Grant | None:
+        """Return what the lane's next taker gets, if anything, on a node that holds `held`."""
 
     @abstractmethod
     async def _done(self, key: str, lane: Lane) -> None:
@@ -194,6 +264,10 @@ class Ledger(ABC):
     @abstractmethod
     async def _give_back(self, key: str, lane: Lane, failure: tuple[str, float] | None) -> None:
         """Undo a taking. With a `failure`, the try is counted."""
+
+    async def _lose(self, key: str, lane: Lane, error: str, *, is_alone: bool) -> None:
+        """Undo a taking of a lost node. `is_alone` says that the node held nothing else of this ledger."""
+        await self._give_back(key, lane, (error, 0.0))
 
     @abstractmethod
     async def _expire(self) -> float:

@@ -11,6 +11,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
+from ringcast.errors import NOT_SENT, MailboxFull
+
 from ....actors.actor import Actor
 from ....actors.durable import DurableActor
 from ....actors.reminders import At
@@ -28,6 +30,7 @@ SWEEP = 60.0
 
 
 class _Waiting(NamedTuple):
+    sender: str
     lanes: list[Lane]
     until: float
     """When the node asks again by itself."""
@@ -51,73 +54,96 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
     async def _plan_sweep(self, ledger: Ledger) -> None:
         """Arrange for expired data to be deleted without further use. Only durable owners do."""
 
+    async def _guard(self) -> None:
+        """Raise `StoreError` if another cluster uses the ledger. Only durable owners do."""
+
+    def _used(self, ledger: Ledger) -> None:
+        """React to the commit of a node's request or command."""
+
     async def exchange(self, node: str, incarnation: int, view_number: int, packed: bytes) -> bytes | None:
         """Return the `Response` to a `Request`, or None if the node has to ask again when the views agree."""
         host = self._cell.host
         member = host.kinds.members.get(node)
         if member is None or member.incarnation != incarnation or view_number > host.view_number:
             return None
-        request = Request(*decode(packed))
+        request, sender = Request(*decode(packed)), f"{node} {incarnation}"
 
         async def apply(ledger: Ledger) -> Response | None:
-            response = await ledger.exchange(f"{node} {incarnation}", request)
+            response = await ledger.exchange(sender, request)
             if response is not None:
                 served = [lane for lane, _ in response.grants]
                 lanes = [lane for lane, count in request.wants if served.count(lane) < count]
                 entry = next((entry for number, entry in request.puts if number > response.last_put), None)
                 self._waiting.pop(node, None)
                 if lanes or entry:
-                    self._waiting[node] = _Waiting(lanes, ledger.now + response.wait, entry)
+                    self._waiting[node] = _Waiting(sender, lanes, ledger.now + response.wait, entry)
             return response
 
         response = await self._commit(apply)
         return None if response is None else encode(response)
 
-    async def command(self, verb: str, argument: Any) -> Any:
-        """See `Ledger.command`."""
-        return await self._commit(lambda ledger: ledger.command(verb, argument))
+    async def add(self, entry: Any) -> None:
+        """Add an entry that was sent with `Context.send`, whose receipt shares the write.
 
-    async def _commit(self, work: Callable[[Ledger], Awaitable[T]]) -> T:
+        Raises:
+            MailboxFull: If there is no room. Nothing is written then, so the entry is sent again.
+        """
+
+        async def apply(ledger: Ledger) -> None:
+            if not await ledger.add(entry):
+                raise MailboxFull(f"queue {self._cell.key!r} has max_waiting items", certainty=NOT_SENT)
+
+        await self._commit(apply)
+
+    async def command(self, verb: Any, argument: Any) -> Any:
+        """Run `Ledger.command`, or one of `Ledger.operations` if `verb` is a list of its name and arguments.
+
+        An operation's result comes in a dict. An owner of an earlier release changes nothing, and answers otherwise.
+        """
+        if isinstance(verb, str):
+            return await self._commit(lambda ledger: ledger.command(verb, argument))
+
+        async def operate(ledger: Ledger) -> Any:
+            operation = ledger.operations.get(verb[0])
+            return None if operation is None else {"result": await operation(*verb[1:])}
+
+        return await self._commit(operate)
+
+    async def _commit(self, work: Callable[[Ledger], Awaitable[T]], *, is_use: bool = True) -> T:
+        """Run `work` on the ledger, and commit. Unless it `is_use`, the ledger may be another cluster's."""
+        if is_use:
+            await self._guard()
         ledger = self._ledger
         try:
             if ledger is None:
                 ledger = self._new_ledger()
                 await ledger.load()
-            members = self._cell.host.kinds.members.values()
-            await ledger.advance(time.time(), {f"{member.id} {member.incarnation}" for member in members})
+            members = {f"{member.id} {member.incarnation}" for member in self._cell.host.kinds.members.values()}
+            await ledger.advance(time.time(), members if is_use else None)
             result = await work(ledger)
             await self._plan_sweep(ledger)
-            await ledger.items.commit()
+            await ledger.commit()
         except BaseException:
             self._ledger = None
             raise
         self._ledger = ledger
-        for node, (lanes, until, entry) in list(self._waiting.items()):
-            if any(ledger.due(lane) < until - 0.001 for lane in lanes) or (entry and ledger.has_room(entry)):
+        if is_use:
+            self._used(ledger)
+        for node, (sender, lanes, until, entry) in list(self._waiting.items()):
+            held = ledger.accounts[sender].held if sender in ledger.accounts else {}
+            if any(ledger.due(lane, held) < until - 0.001 for lane in lanes) or (entry and ledger.has_room(entry)):
                 del self._waiting[node]
                 self._shared.system.post(node, "shared", Sessions.name, "wake", self._cell.kind.name, self._cell.key)
         return result
-
-    def _snapshot(self) -> dict[str, Any] | None:
-        """Return a loaded queue's counts."""
-        if not isinstance(ledger := self._ledger, QueueLedger):
-            return None
-        return {
-            "name": self._cell.key,
-            "durable": self._cell.kind.is_durable,
-            "waiting": ledger.head["waiting"],
-            "taken": sum(len(account.held) for account in ledger.accounts.values()),
-            "failed": ledger.head["failed"],
-        }
 
 
 class DurableOwner(LedgerOwner, DurableActor[dict[str, Any]], name="ringcast:DurableOwner"):
     """An owner whose ledger is in the store."""
 
     async def sweep(self) -> None:
-        """Delete what has expired. Run by a reminder."""
+        """Delete what has expired. Run by a reminder, in any of the clusters that share the store."""
         self.state.pop("sweep", None)
-        await self._commit(self._plan_sweep)
+        await self._commit(self._plan_sweep, is_use=False)
 
     async def _plan_sweep(self, ledger: Ledger) -> None:
         if ledger.expires < self.state.get("sweep", math.inf):
@@ -127,24 +153,53 @@ class DurableOwner(LedgerOwner, DurableActor[dict[str, Any]], name="ringcast:Dur
                 "sweep", At(time.time() + (min(left, 1e9) + SWEEP if left > 0 else 0.1)), self.sweep
             )
 
-    async def _commit(self, work: Callable[[Ledger], Awaitable[T]]) -> T:
+    async def _commit(self, work: Callable[[Ledger], Awaitable[T]], *, is_use: bool = True) -> T:
         if self._ledger is not None and self._ledger.head is not self.state:
             self._ledger = None  # a turn was rolled back after its handler had returned
-        return await super()._commit(work)
+        return await super()._commit(work, is_use=is_use)
 
 
 class QueueOwner(DurableOwner, name="ringcast:Queue"):
     """The owner of a durable queue. Its key is the queue's name."""
 
+    def __init__(self) -> None:
+        """Start without knowing whether the queue is in the register; see `inventory`."""
+        super().__init__()
+        self._is_registered: bool | None = None
+
+    async def on_stop(self, reason: str) -> None:
+        """Stop reporting the queue if it is empty."""
+        if isinstance(self._ledger, QueueLedger) and not any(self._ledger.counts):
+            self._shared.inventory.note(self._cell.key, None, is_durable=True)
+
     def _new_ledger(self) -> Ledger:
         return QueueLedger(StoredItems(self))
+
+    async def _guard(self) -> None:
+        await self._shared.guard(self._cell.kind.name, "queue", self._cell.key)
+
+    def _used(self, ledger: Ledger) -> None:
+        assert isinstance(ledger, QueueLedger)
+        inventory, counts = self._shared.inventory, ledger.counts
+        inventory.note(self._cell.key, None if ledger.is_deleted else counts, is_durable=True)
+        if (any(counts) or ledger.is_deleted) and self._is_registered is not any(counts):
+            self._is_registered = any(counts)
+            inventory.register(self._cell.key, is_wanted=any(counts))
 
 
 class MemoryQueueOwner(LedgerOwner, name="ringcast:MemoryQueue", idle_after=None):
     """The owner of a queue with ``durable=False``."""
 
+    async def on_stop(self, reason: str) -> None:
+        """Stop reporting the queue."""
+        self._shared.inventory.note(self._cell.key, None, is_durable=False)
+
     def _new_ledger(self) -> Ledger:
         return QueueLedger(MemoryItems())
+
+    def _used(self, ledger: Ledger) -> None:
+        assert isinstance(ledger, QueueLedger)
+        self._shared.inventory.note(self._cell.key, None if ledger.is_deleted else ledger.counts, is_durable=False)
 
 
 class LogOwner(DurableOwner, name="ringcast:Log"):
@@ -152,3 +207,6 @@ class LogOwner(DurableOwner, name="ringcast:Log"):
 
     def _new_ledger(self) -> Ledger:
         return LogLedger(StoredItems(self))
+
+    async def _guard(self) -> None:
+        await self._shared.guard(self._cell.kind.name, "topic", self._cell.key[0])

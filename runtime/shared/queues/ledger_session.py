@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import heapq
 import itertools
 import math
 import random
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.delays import delays
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,
     CallError,
+    ConfigError,
     NodeStopped,
+    RingcastError,
     StaleActivation,
     StoreError,
     Unreachable,
@@ -24,7 +30,7 @@ from ....actors.turn import running_turn
 from ...activation.ownership import check_not_fenced
 from ...flow.wakeup import Signal
 from ..shared import Service, Shared
-from .ledger import BATCH, BATCH_BYTES, Grant, Lane, Request, Response, decode, encode
+from .ledger import BATCH, BATCH_BYTES, TOO_NEW, Grant, Lane, Request, Response, decode, encode
 
 if TYPE_CHECKING:
     from ....actors.supervision import Backoff
@@ -37,13 +43,85 @@ RETRY, RETRY_MAX = 0.05, 1.0
 """The first and the longest pause after a failed request, in seconds."""
 
 
-@dataclass(slots=True)
+POSTPONE = 5.0
+"""Seconds for which an item that needs newer code waits before it is offered again."""
+
+
+@dataclass(slots=True, eq=False)
 class _Put:
     entry: list[Any]
+    limit: float
+    """The number of waiting items at which it finds no room."""
+    arrival: int
     stored: asyncio.Future[None]
     since: float
     doubts: int = 0
     """The unanswered requests that may have added it."""
+
+
+class _Puts:
+    """The puts that wait for one owner, in a line for each limit, so that one with room passes those without.
+
+    The owner takes puts in the order of their numbers. So a put gets its number when it is sent, keeps it until an
+    answer has come, and loses it if that answer is a refusal.
+    """
+
+    def __init__(self) -> None:
+        self._lines: dict[float, dict[_Put, None]] = {}
+        self._sent: dict[int, _Put] = {}
+        self._full_at = 0.0
+        """The limit of the latest put that was refused, or 0 if none was."""
+        self._batch = BATCH
+
+    def __bool__(self) -> bool:
+        return bool(self._lines)
+
+    def __iter__(self) -> Iterator[_Put]:
+        """Iterate over the puts that may have room in the order of arrival, and then over the others."""
+        limits = sorted(self._lines, reverse=True)
+        hopeful = (self._lines[limit] for limit in limits if limit > self._full_at)
+        yield from heapq.merge(*hopeful, key=lambda put: put.arrival)
+        for limit in limits:
+            if limit <= self._full_at:
+                yield from self._lines[limit]
+
+    def __contains__(self, put: _Put) -> bool:
+        return put in self._lines.get(put.limit, ())
+
+    def add(self, put: _Put) -> None:
+        self._lines.setdefault(put.limit, {})[put] = None
+
+    def remove(self, put: _Put) -> None:
+        del self._lines[put.limit][put]
+        if not self._lines[put.limit]:
+            del self._lines[put.limit]
+
+    def to_send(self, numbers: Iterator[int]) -> dict[int, _Put]:
+        """Return the puts of the next request by number: the unanswered ones, or else the next in line."""
+        self._sent = {number: put for number, put in self._sent.items() if put in self}
+        if not self._sent:
+            size = 0
+            for put in itertools.islice(self, BATCH):
+                # A full queue is not sent the whole backlog for each free place.
+                if size >= BATCH_BYTES or (put.limit <= self._full_at and len(self._sent) >= self._batch):
+                    break
+                self._sent[next(numbers)] = put
+                size += len(put.entry[0])
+        return self._sent
+
+    def answered(self, last_put: int) -> bool:
+        """Resolve the puts up to a number, and return whether another may have room now."""
+        sent, self._sent = self._sent, {}
+        refused = [put for number, put in sent.items() if number > last_put]
+        for number, put in sent.items():
+            put.doubts = 0
+            if number <= last_put and put in self:
+                self.remove(put)
+                _resolve(put.stored)
+        self._batch = len(sent) - len(refused) + 1 if refused else min(self._batch * 2, BATCH)
+        if refused or self._batch == BATCH:
+            self._full_at = refused[0].limit if refused else 0.0
+        return any(limit > refused[0].limit for limit in self._lines) if refused else bool(self)
 
 
 @dataclass(slots=True, eq=False)
@@ -84,6 +162,10 @@ class Taking:
         text = f"{type(error).__name__}: {error}"[:2000].encode(errors="replace").decode()
         return self.finish((text, backoff.delay(self.grant.tries + 1, self.session.service.random)))
 
+    def postpone(self, error: BaseException) -> None:
+        """Give an item back for a taker with newer code, without counting a try."""
+        self.finish((f"{TOO_NEW}{error}", POSTPONE))
+
     def release(self) -> None:
         """Give the item back without counting a try."""
         if self.is_held:
@@ -104,10 +186,10 @@ class Session:
         self.failures = 0
         """The requests that have failed in a row."""
         self._owner, self._what = owner, what
-        self._puts: dict[int, _Put] = {}
+        self._puts = _Puts()
         self._takers: dict[Lane, dict[asyncio.Future[Taking], None]] = {}
         self._incarnation = service.shared.system.peers.incarnation
-        self._batch = BATCH
+        self._pauses = delays(RETRY, RETRY_MAX)
         self._has_news = False
         self._answered = monotonic()
         self._signal = Signal()
@@ -124,16 +206,21 @@ class Session:
             self._has_news, self.is_flushed = True, False
             self._signal()
 
-    async def put(self, entry: list[Any]) -> None:
-        """Add an entry, whose first element is the encoded value, and wait until it is stored."""
-        number = next(self.service.numbers)
-        put = self._puts[number] = _Put(entry, self.host.loop.create_future(), monotonic())
+    async def put(self, entry: list[Any], limit: int | None = None) -> None:
+        """Add an entry, whose first element is the encoded value, and wait until it is stored.
+
+        Args:
+            entry: See the ledger's class.
+            limit: The entry's ``max_waiting``, if it has one.
+        """
+        put = _Put(entry, limit or math.inf, next(self.service.numbers), self.host.loop.create_future(), monotonic())
+        self._puts.add(put)
         self.wake()
         try:
             await put.stored
         finally:
-            if self._puts.pop(number, None) is not None and self._puts:
-                self.wake()  # it may have been the one that the others waited behind
+            if put in self._puts:
+                self._puts.remove(put)
 
     def want(self, lane: Lane) -> asyncio.Future[Taking]:
         """Ask for one grant. A caller that stops waiting must call `withdraw`."""
@@ -142,7 +229,7 @@ class Session:
         self.wake()
         return taker
 
-    async def command(self, verb: str, argument: Any) -> Any:
+    async def command(self, verb: str | list[Any], argument: Any) -> Any:
         """Run `Ledger.command`, and again if the owner is lost meanwhile."""
         end = monotonic() + self.service.shared.router.ask_timeout
         if not self.is_flushed:
@@ -155,6 +242,23 @@ class Session:
                     raise
             await self.host.wait_for_view(RETRY)
 
+    async def operate(self, name: str, *args: Any) -> Any:
+        """Run one of `Ledger.operations`. Raise `ConfigError` if the owner's release does not have it."""
+        match await self.command([name, *args], None):
+            case {"result": result}:
+                return result
+            case _:
+                raise ConfigError(
+                    f"{self._what}: {name} is not available, because its owner runs an earlier release of ringcast. "
+                    f"Nothing was changed there; try again when all nodes are upgraded"
+                )
+
+    async def announce_leaving(self) -> None:
+        """Tell the owner that what this node holds at its end was not lost in a crash."""
+        if self.held or self._takers:
+            with contextlib.suppress(RingcastError):
+                await self.operate("leaving", f"{self.host.node_id} {self._incarnation}")
+
     def follow_incarnation(self) -> None:
         """Forget the takings of an incarnation that was declared lost. Its account is closed."""
         incarnation = self.service.shared.system.peers.incarnation
@@ -162,7 +266,7 @@ class Session:
             self._incarnation = incarnation
             self._forget_takings()
             error = Unreachable(f"node {self.host.node_id} was declared lost", certainty=MAYBE_EXECUTED)
-            self._fail_puts(error, [number for number, put in self._puts.items() if put.doubts])
+            self._fail_puts(error, [put for put in self._puts if put.doubts])
 
     def abort(self, error: Exception) -> None:
         """Raise `error` in all tasks that wait to put or take."""
@@ -186,8 +290,9 @@ class Session:
         for _, stored in self.results.values():
             _resolve(stored)
 
-    def _fail_puts(self, error: Exception, numbers: list[int]) -> None:
-        for put in map(self._puts.pop, numbers):
+    def _fail_puts(self, error: Exception, puts: list[_Put]) -> None:
+        for put in puts:
+            self._puts.remove(put)
             told = error
             if isinstance(error, CallError | StoreError):
                 certainty = MAYBE_EXECUTED if put.doubts else NOT_SENT
@@ -213,13 +318,9 @@ class Session:
                 return
 
     def _request(self) -> tuple[Request, list[_Put]]:
-        puts: dict[int, _Put] = {}
-        size = 0
-        for number, put in itertools.islice(self._puts.items(), self._batch):
-            puts[number] = put
+        puts = self._puts.to_send(self.service.numbers)
+        for put in puts.values():
             put.doubts += 1
-            if (size := size + len(put.entry[0])) >= BATCH_BYTES:
-                break
         self._takers = {
             lane: waiting
             for lane, takers in self._takers.items()
@@ -255,26 +356,15 @@ class Session:
             self.abort(error)
             self._stop_waiting_for_results()
             return POLL
-        self.failures, self._answered = 0, monotonic()
+        if self.failures:
+            self.failures, self._pauses = 0, delays(RETRY, RETRY_MAX)
+        self._answered = monotonic()
         response = Response(*decode(reply))
-        self._puts_answered(request, response.last_put)
+        if self._puts.answered(response.last_put):
+            self.wake()
         if incarnation == self._incarnation:
             self._takings_answered(request, response)
         return response.wait
-
-    def _puts_answered(self, request: Request, last_put: int) -> None:
-        refused = 0
-        for number, _ in request.puts:
-            if (put := self._puts.get(number)) is None:
-                continue
-            if number <= last_put:
-                _resolve(self._puts.pop(number).stored)
-            else:
-                put.doubts, refused = 0, refused + 1
-        # A full queue is not sent the whole backlog for each free place.
-        self._batch = len(request.puts) - refused + 1 if refused else min(self._batch * 2, BATCH)
-        if self._puts and not refused:
-            self.wake()
 
     def _takings_answered(self, request: Request, response: Response) -> None:
         for key, _ in request.results:
@@ -303,15 +393,13 @@ class Session:
         is_last = self.host.is_leaving and all(member.leaving for member in self.service.shared.members)
         limit = math.inf if is_last else monotonic() - self.service.shared.router.ask_timeout
         is_overdue = self._answered <= limit
-        late = [
-            n for n, put in self._puts.items() if (is_overdue and put.since <= limit) or (is_refusal and not put.doubts)
-        ]
+        late = [put for put in self._puts if (is_overdue and put.since <= limit) or (is_refusal and not put.doubts)]
         self._fail_puts(error, late)
         if is_overdue:
             self._stop_waiting_for_results()
         self.wake()
         self.service.changed()
-        await self.host.wait_for_view(min(RETRY * 2 ** min(self.failures - 1, 10), RETRY_MAX))
+        await self.host.wait_for_view(next(self._pauses))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:
@@ -339,6 +427,9 @@ class Sessions(Service):
         self.random = random.Random()
         self.serving: dict[asyncio.Task[None], bool] = {}
         """The tasks of `Queue.serve`, and whether each is handling an item."""
+        self.blocks: set[Taking] = set()
+        """The items that blocks of `Queue.take` hold outside actors, whose turns the node waits for anyway."""
+        self.block_ended = Signal()
         self.changed = Signal()
         self.verbs = {"wake": self._wake}
 
@@ -353,17 +444,28 @@ class Sessions(Service):
             session.wake()
 
     async def drain(self) -> None:
-        """Let `Queue.serve` finish its items, and store the results while the owners on this node still run."""
+        """Let takers finish their items, and store the results while the owners on this node still run."""
         for task, is_handling in self.serving.items():
             if not is_handling:
                 task.cancel()
+        await asyncio.sleep(0)  # the cancelled takers withdraw
+        notices = [self.host.background(session.announce_leaving()) for session in self.sessions.values()]
         try:
             if self.serving:
                 await asyncio.wait(list(self.serving))
+            while self.blocks:
+                await self.block_ended.wait()
         finally:
             for task in self.serving:
                 task.cancel()
-        await self._flush()
+        await asyncio.wait(
+            [
+                *notices,
+                self.host.background(self._flush()),
+                self.host.background(self.shared.inventory.flush(RETRY_MAX)),
+            ],
+            timeout=2 * RETRY_MAX,
+        )
 
     async def leave(self) -> None:
         """Give back what actors and overdue handlers held."""
@@ -383,10 +485,8 @@ class Sessions(Service):
             session.stop(why)
 
     def snapshot(self) -> list[dict[str, Any]]:
-        """Return ``name``, ``durable``, ``waiting``, ``taken`` and ``failed`` of each active queue owned here."""
-        kinds = filter(None, map(self.host.kinds.by_name.get, ("ringcast:Queue", "ringcast:MemoryQueue")))
-        owners = [cast("Any", cell.actor) for kind in kinds for cell in kind.cells.values() if cell.actor is not None]
-        return [row for owner in owners if (row := owner._snapshot()) is not None]
+        """See `Inventory.rows`."""
+        return self.shared.inventory.rows()
 
 
 def session_of(shared: Shared, owner: Any, what: str) -> Session:

@@ -2,11 +2,14 @@
 
 A cursor hands out messages in order. It stops at a message that waits for its backoff, or whose key is that of a
 message which a subscriber still holds. A subscriber without a cursor keeps its position itself, and holds nothing.
+
+``f`` and a cursor's name has the latest errors of the messages that hold that cursor up.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +37,10 @@ class _Cursor:
         self.next += unread
         return len(expired) + unread
 
+    def failed(self) -> dict[str, int]:
+        """Return the tries of the messages that have failed and are not done, by key."""
+        return {key: tries for key, (_, tries) in sorted([*self.held.items(), *self.returned.items()]) if tries}
+
 
 def _key_of(offset: int) -> str:
     return f"m{offset:016x}"
@@ -52,8 +59,17 @@ class LogLedger(Ledger):
         """The cursors that wait for a held message with the same ordering key."""
         self._recent: dict[str, bytes] = {}
         """Messages that were recently written or read."""
+        self.operations |= {
+            "follow": self._follow,
+            "cursors": self._names,
+            "waiting": self._waiting,
+            "failed": self._failed,
+            "skip": self._skip,
+            "clear": self._clear,
+            "delete": self._delete,
+        }
 
-    def due(self, lane: Lane) -> float:
+    def due(self, lane: Lane, held: Collection[str] = ()) -> float:
         """See `Ledger`."""
         if isinstance(lane, int):
             return 0.0 if lane < self.head["end"] else math.inf
@@ -71,13 +87,72 @@ class LogLedger(Ledger):
             self._save(argument)
         return argument, missed
 
+    async def _follow(self, name: str) -> Any:
+        """Subscribe with a cursor that, if it is new, starts at the end of the log."""
+        if await self._find(name) is None:
+            self._cursors[name] = _Cursor(self.head["end"])
+            self._save(name)
+        return await self.command("subscribe", name)
+
+    async def _names(self) -> list[str]:
+        return [key[1:] async for page in self.items.pages("c") for key, _ in page]
+
+    async def _waiting(self, name: str) -> int:
+        """Return the number of kept messages that a cursor has not done."""
+        first, end = self.head["first"], self.head["end"]
+        cursor = await self._find(name) or _Cursor(first)
+        return int(end - max(cursor.next, first) + sum(key >= _key_of(first) for key in cursor.held | cursor.returned))
+
+    async def _failed(self, name: str) -> list[list[Any]]:
+        """Return the offset, tries, value and error of each message that has failed at a cursor."""
+        cursor, errors = await self._find(name) or _Cursor(0), await self._errors(name)
+        return [
+            [offset, tries, (await self._message(offset))[0], errors.get(key, "")]
+            for key, tries in cursor.failed().items()
+            if (offset := int(key[1:], 16)) >= self.head["first"]
+        ]
+
+    async def _skip(self, name: str, offset: int) -> bool:
+        """Count a message that has failed at a cursor as done, even while it is tried again."""
+        cursor, key = await self._find(name), _key_of(offset)
+        if cursor is None or key not in cursor.failed():
+            return False
+        self._revoke([key + name])
+        cursor.held.pop(key, None)
+        cursor.returned.pop(key, None)
+        self._save(name)
+        return True
+
+    async def _clear(self, name: str) -> int:
+        """Move a cursor to the end of the log, and return the number of messages that it passes."""
+        count = await self._waiting(name)
+        await self._delete(name)
+        await self._follow(name)
+        return count
+
+    async def _delete(self, name: str) -> bool:
+        if (cursor := await self._find(name)) is None:
+            return False
+        self._revoke([key + name for key in cursor.held])
+        del self._cursors[name]
+        self._blocked.discard(name)
+        self.items.set(f"c{name}", None)
+        self.items.set(f"f{name}", None)
+        return True
+
+    async def _errors(self, name: str) -> dict[str, str]:
+        found = await self.items.find([f"f{name}"])
+        return decode(found[f"f{name}"]) if found else {}
+
+    async def _find(self, name: str) -> _Cursor | None:
+        if name not in self._cursors and (found := await self.items.find([f"c{name}"])):
+            self._cursors[name] = _Cursor(*decode(found[f"c{name}"]))
+        return self._cursors.get(name)
+
     async def _cursor(self, name: str) -> _Cursor:
-        if name not in self._cursors:
-            if found := await self.items.find([f"c{name}"]):
-                self._cursors[name] = _Cursor(*decode(found[f"c{name}"]))
-            else:
-                self._cursors[name] = _Cursor(self.head["first"])
-                self._save(name)
+        if await self._find(name) is None:
+            self._cursors[name] = _Cursor(self.head["first"])
+            self._save(name)
         return self._cursors[name]
 
     def _save(self, name: str) -> None:
@@ -113,6 +188,7 @@ class LogLedger(Ledger):
     async def _expire(self) -> float:
         for _ in range(4 * self.items.page_size):  # more than one request can add
             if self.head["first"] == self.head["end"]:
+                self.items.forget_sizes()
                 return math.inf
             if (expires := (await self._message(self.head["first"]))[2]) > self.now:
                 return expires
@@ -120,7 +196,7 @@ class LogLedger(Ledger):
             self.head["first"] += 1
         return self.now
 
-    async def _take(self, lane: Lane) -> Grant | None:
+    async def _take(self, lane: Lane, held: Collection[str]) -> Grant | None:
         if self.expires <= self.now:
             return None  # the next request deletes more
         if isinstance(lane, int):
@@ -162,3 +238,6 @@ class LogLedger(Ledger):
         _, tries = cursor.held.pop(key)
         cursor.returned[key] = (0.0, tries) if failure is None else (self.now + failure[1], tries + 1)
         self._save(lane)
+        if failure is not None:
+            errors = await self._errors(lane) | {key: failure[0]}
+            self.items.set(f"f{lane}", encode({key: errors[key] for key in cursor.failed() if key in errors}))

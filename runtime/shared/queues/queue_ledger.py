@@ -3,20 +3,31 @@
 =======================  ==========================================================
 key                      value
 =======================  ==========================================================
-``w`` due time, serial   tries and value of an item that waits or is taken
-``f`` due time, serial   tries, value and error of an item that was put aside
+``w`` place              tries and value of an item that waits or is taken
+``f`` place              tries, value and error of an item that was put aside
 ``i`` id                 when the id of a put expires
 ``e`` expiry time, id    nothing; orders the ids for deletion
+``y`` tag, serial        the key of an item that was put with an id
+``c``                    the `Counts`, which can be read without the owner
 =======================  ==========================================================
+
+A *place* is the due time and a serial number. The *tag*, a digest of the put's id, follows if there is one, and then
+the marks of an item whose taker was lost.
+
+One item can kill the process that handles it, and the items beside it with it. So an item that was lost twice, or has
+one try left, is *isolated*: a node gets one such item at a time. Only a loss in isolation uses up the last try.
 """
 
 from __future__ import annotations
 
+import hashlib
 import math
-from bisect import insort
+from bisect import bisect_left, insort
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
-from .ledger import Grant, Lane, Ledger, decode, encode
+from .inventory import COUNTS_KEY, Counts
+from .ledger import TOO_NEW, Grant, Lane, Ledger, decode, encode
 
 if TYPE_CHECKING:
     from ..items import Items
@@ -25,6 +36,8 @@ ID_KEEP = 86_400.0
 """Seconds for which the id of a put is remembered."""
 
 _DIGITS = 15
+_SERIAL = slice(1 + _DIGITS, 1 + _DIGITS + 12)
+_LOST, _ISOLATED = "x", "xx"
 
 
 def _stamp(time: float) -> str:
@@ -34,6 +47,14 @@ def _stamp(time: float) -> str:
 
 def _time_of(key: str) -> float:
     return int(key[1 : 1 + _DIGITS], 16) / 2**20
+
+
+def _tag_for(id: str) -> str:
+    return hashlib.blake2b(id.encode(), digest_size=10).hexdigest()
+
+
+def _tag_of(key: str) -> str:
+    return key[_SERIAL.stop :].rstrip(_LOST)
 
 
 class QueueLedger(Ledger):
@@ -48,16 +69,49 @@ class QueueLedger(Ledger):
         """All waiting items up to the key `_read_to`, sorted."""
         self._read_to: str | None = "w" if self.head["waiting"] else None
         """None if `_front` is the whole queue."""
+        self.is_deleted = False
+        """Whether `Queue.delete` has ended, and nothing was added since."""
+        self._stored_counts: Counts | None = None
+        self.operations |= {"cancel": self._cancel, "clear": self._clear, "deleted": self._note_deleted}
+
+    @property
+    def counts(self) -> Counts:
+        """The numbers of items."""
+        taken = sum(len(account.held) for account in self.accounts.values())
+        return Counts(self.head["waiting"], taken, self.head["failed"])
+
+    async def load(self) -> None:
+        """See `Ledger`."""
+        await super().load()
+        found = await self.items.find([COUNTS_KEY])
+        self._stored_counts = Counts(*decode(found[COUNTS_KEY])) if found else Counts()
+
+    async def commit(self) -> None:
+        """Write the changes, and the counts with them."""
+        if (counts := self.counts) != self._stored_counts:
+            self._stored_counts = counts
+            self.items.set(COUNTS_KEY, encode(counts) if any(counts) else None)
+            if not any(counts):
+                self.items.forget_sizes()
+        await super().commit()
 
     def has_room(self, entry: Any) -> bool:
         """See `Ledger`."""
         return entry[3] is None or bool(self.head["waiting"] < entry[3])
 
-    def due(self, lane: Lane) -> float:
+    def due(self, lane: Lane, held: Collection[str] = ()) -> float:
         """See `Ledger`."""
-        if self._front:
-            return _time_of(self._front[0][0])
-        return math.inf if self._read_to is None else 0.0
+        if (index := self._first_for(held)) is not None:
+            return _time_of(self._front[index][0])
+        return math.inf if self._front or self._read_to is None else 0.0
+
+    def _first_for(self, held: Collection[str]) -> int | None:
+        """Return the index in the front of the first item that a node which holds `held` may get."""
+        if not self._front:
+            return None
+        if not self._front[0][0].endswith(_ISOLATED) or not any(key.endswith(_ISOLATED) for key in held):
+            return 0
+        return next((index for index, (key, _) in enumerate(self._front) if not key.endswith(_ISOLATED)), None)
 
     async def command(self, verb: str, argument: Any) -> Any:
         """Answer ``waiting``, ``failed`` (a page after a key), ``retry`` and ``drop`` (of an id)."""
@@ -72,8 +126,67 @@ class QueueLedger(Ledger):
         self.items.set(key, None)
         self.head["failed"] -= 1
         if verb == "retry":
-            self._append(decode(found[key])[1], 0, 0.0)
+            self._append(decode(found[key])[1], 0, 0.0, _tag_of(key))
         return True
+
+    async def _cancel(self, id: str) -> bool:
+        """Delete the waiting items that were put with an id, and forget the id if there was one."""
+        page, _ = await self.items.page(f"y{_tag_for(id)}")
+        taken = self._taken()
+        keys = [key for _, value in page if (key := value.decode()) not in taken]
+        found = await self.items.find(keys)  # an owner of an earlier release leaves the index behind
+        for key in found:
+            self._delete_waiting(key)
+        if found and (known := await self.items.find([f"i{id}"])):
+            self.items.set(f"i{id}", None)
+            self.items.set(f"e{_stamp(decode(known[f'i{id}']))}{id}", None)
+        return bool(found)
+
+    async def _clear(self, what: str, start: tuple[str, int] | None) -> tuple[int, tuple[str, int] | None]:
+        """Delete a page of ``waiting``, ``unfinished`` (waiting or taken) or ``failed`` items, or of ``ids``.
+
+        Items that are added after the first page stay, so that the clearing of a busy queue ends.
+
+        Returns:
+            The number of deleted items, and the `start` of the next page or None.
+        """
+        after, last = start or ("", self.head["serial"])
+        page, following = await self.items.page({"failed": "f", "ids": "e"}.get(what, "w"), after)
+        keys = [key for key, _ in page if what == "ids" or int(key[_SERIAL], 16) <= last]
+        taken = self._taken()
+        if what == "waiting":
+            keys = [key for key in keys if key not in taken]
+        self._revoke(keys)
+        for key in keys:
+            if what == "ids":
+                self._forget_id(key)
+            elif what == "failed":
+                self.items.set(key, None)
+                self.head["failed"] -= 1
+            elif key in taken:
+                self._delete(key)
+            else:
+                self._delete_waiting(key)
+        return 0 if what == "ids" else len(keys), None if following is None else (following, last)
+
+    async def _note_deleted(self) -> None:
+        self.is_deleted = not any(self.counts)
+
+    def _taken(self) -> set[str]:
+        return {key for account in self.accounts.values() for key in account.held}
+
+    def _delete(self, key: str) -> None:
+        """Delete an item that is not waiting."""
+        self.items.set(key, None)
+        if tag := _tag_of(key):
+            self.items.set(f"y{tag}{key[_SERIAL]}", None)
+
+    def _delete_waiting(self, key: str) -> None:
+        self._delete(key)
+        self.head["waiting"] -= 1
+        index = bisect_left(self._front, (key, b""))
+        if index < len(self._front) and self._front[index][0] == key:
+            del self._front[index]
 
     async def _add(self, entries: list[Any]) -> int:
         ids = await self.items.find([f"i{entry[2]}" for entry in entries if entry[2] is not None])
@@ -88,7 +201,7 @@ class QueueLedger(Ledger):
                 self.items.set(f"e{_stamp(decode(known))}{id}", None)
             if id is not None:
                 ids[f"i{id}"] = self._remember(id)
-            self._append(value, 0, delay)
+            self._append(value, 0, delay, "" if id is None else _tag_for(id))
         return len(entries)
 
     def _remember(self, id: str) -> bytes:
@@ -104,14 +217,21 @@ class QueueLedger(Ledger):
         for key, _ in page:
             if _time_of(key) > self.now:
                 return max(_time_of(key), self.now + 1.0)  # not a read for each id; `_add` checks the exact time
-            self.items.set(key, None)
-            self.items.set(f"i{key[1 + _DIGITS :]}", None)
+            self._forget_id(key)
         return math.inf if after is None else self.now
 
-    def _append(self, value: bytes, tries: int, delay: float) -> None:
+    def _forget_id(self, expiry_key: str) -> None:
+        self.items.set(expiry_key, None)
+        self.items.set(f"i{expiry_key[1 + _DIGITS :]}", None)
+
+    def _append(self, value: bytes, tries: int, delay: float, tag: str, mark: str = "") -> None:
         self.head["serial"] += 1
-        key, record = f"w{_stamp(self.now + delay)}{self.head['serial']:012x}", encode([tries, value])
+        self.is_deleted = False
+        key = f"w{_stamp(self.now + delay)}{self.head['serial']:012x}{tag}{mark}"
+        record = encode([tries, value])
         self.items.set(key, record)
+        if tag:
+            self.items.set(f"y{tag}{key[_SERIAL]}", key.encode())
         self._offer(key, record)
 
     def _offer(self, key: str, record: bytes) -> None:
@@ -122,20 +242,21 @@ class QueueLedger(Ledger):
                 del self._front[size:]
                 self._read_to = self._front[-1][0]
 
-    async def _take(self, lane: Lane) -> Grant | None:
+    async def _take(self, lane: Lane, held: Collection[str]) -> Grant | None:
         while not self._front and self._read_to is not None:
             page, self._read_to = await self.items.page("w", self._read_to)
-            taken = {key for account in self.accounts.values() for key in account.held}
+            taken = self._taken()
             self._front = [item for item in page if item[0] not in taken]
-        if self.due(lane) > self.now:
+        index = self._first_for(held)
+        if index is None or _time_of(self._front[index][0]) > self.now:
             return None
-        key, record = self._front.pop(0)
+        key, record = self._front.pop(index)
         self.head["waiting"] -= 1
         tries, value = decode(record)
         return Grant(key, [value], tries)
 
     async def _done(self, key: str, lane: Lane) -> None:
-        self.items.set(key, None)
+        self._delete(key)
 
     async def _give_back(self, key: str, lane: Lane, failure: tuple[str, float] | None) -> None:
         record = (await self.items.find([key]))[key]
@@ -143,9 +264,27 @@ class QueueLedger(Ledger):
             self._offer(key, record)
             return
         (tries, value), (error, backoff) = decode(record), failure
-        self.items.set(key, None)
-        if tries + 1 >= lane:
-            self.items.set(f"f{key[1:]}", encode([tries + 1, value, error]))
-            self.head["failed"] += 1
-        else:  # without a backoff it keeps its place; the new key keeps a repeated result from counting twice
-            self._append(value, tries + 1, backoff or _time_of(key) - self.now)
+        if error.startswith(TOO_NEW):
+            self._move(key, value, tries, backoff)
+        elif tries + 1 >= lane:
+            self._put_aside(key, value, tries + 1, error)
+        else:
+            self._move(key, value, tries + 1, backoff)
+
+    async def _lose(self, key: str, lane: Lane, error: str, *, is_alone: bool) -> None:
+        tries, value = decode((await self.items.find([key]))[key])
+        if tries + 1 >= lane and (is_alone or key.endswith(_ISOLATED)):
+            self._put_aside(key, value, tries + 1, error)
+        else:
+            mark = _ISOLATED if key.endswith(_LOST) or tries + 2 >= lane else _LOST
+            self._move(key, value, min(tries + 1, lane - 1), 0.0, mark)
+
+    def _move(self, key: str, value: bytes, tries: int, backoff: float, mark: str = "") -> None:
+        """Queue a taken item again. Without a backoff it keeps its turn. The new key voids a repeated result."""
+        self._delete(key)
+        self._append(value, tries, backoff or _time_of(key) - self.now, _tag_of(key), mark)
+
+    def _put_aside(self, key: str, value: bytes, tries: int, error: str) -> None:
+        self._delete(key)
+        self.items.set(f"f{key[1:].rstrip(_LOST)}", encode([tries, value, error]))
+        self.head["failed"] += 1

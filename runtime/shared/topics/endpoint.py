@@ -1,8 +1,8 @@
-"""`TopicEndpoint`: the actor through which clients use exposed topics.
+"""`TopicEndpoint`: the actor through which clients use exposed topics, and put into exposed queues.
 
 Every node has its own endpoints, keyed by the topic's name and a token of the client. Clients call them like any
-exposed actor, so all limits for clients apply. `Guard` authorizes each message as ``<topic>.publish`` or
-``<topic>.subscribe``, by the last word of the handler's name.
+exposed actor, so all limits for clients apply. `Guard` authorizes each message as ``<topic>.publish``,
+``<topic>.subscribe`` or ``<queue>.put``, by the last word of the handler's name.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 from ....actors.actor import Actor
 from ....actors.messages import handler
 from ....actors.topics import TOPIC_ENDPOINT, Inbox, Topic
+from ...clients.queues import queue_not_exposed
 from ...clients.topics import not_exposed
 from ...flow.wakeup import Signal
 from ..shared import cell_of, shared_of
@@ -78,12 +79,19 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
 
     async def find_publish(self) -> str | None:
         """Return the id of a node that exposes the topic, preferably this one, or None."""
+        return await self._find("exposes")
+
+    async def find_put(self) -> str | None:
+        """Return the id of a node that exposes the queue, preferably this one, or None."""
+        return await self._find("takes")
+
+    async def _find(self, verb: str) -> str | None:
         shared = self._shared
         me = shared.require_member("a topic")
         unanswered: CallError | None = None
         for member in sorted(shared.members, key=lambda member: member is not me):
             try:
-                if await shared.call(member.id, Topics, "exposes", self._name):
+                if await shared.call(member.id, Topics, verb, self._name):
                     return member.id
             except NotAllowed:
                 continue
@@ -100,6 +108,13 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
     async def publish(self, message: Any, key: Any) -> None:
         """Publish a client's message."""
         await self._topic.publish(message, key=key)
+
+    @handler(cancellable=True)
+    async def put(self, item: Any, delay: float, id: Any) -> None:
+        """Put a client's item."""
+        if (queue := self._shared.exposed_queues.get(self._name)) is None:
+            raise queue_not_exposed(self._name)
+        await queue.put(item, delay=delay, id=id)
 
     async def confirm_subscribe(self, number: int) -> None:
         """Note that the client has handled the message `number` of a kept topic."""
@@ -173,5 +188,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
                         yield [[], 0, None, 0]
                 finally:
                     reading.cancel()
+                if isinstance(reading.exception(), StopAsyncIteration):
+                    return
                 number, newly_missed, missed = number + 1, inbox.missed - missed, inbox.missed
                 yield [[self._seal(reading.result())], newly_missed, {}, number]

@@ -5,23 +5,32 @@ activation. To follow the actor, its `Terms` are recorded where the next activat
 
 * For a durable actor, as a reminder that is always due, so that the actor's owner activates it without a message.
 * For any other spawned actor, in the notes of its row in the registry.
+
+On a kept topic the position has to follow too. So such an actor that names no cursor gets one of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import itertools
 import json
 import math
+import re
+import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, cast, get_type_hints
+from functools import partial
+from types import UnionType
+from typing import TYPE_CHECKING, Any, NamedTuple, Union, cast, get_origin, get_type_hints
 
-from ringcast.errors import NOT_SENT, ActorStopped
+from ringcast.errors import NOT_SENT, ActorStopped, RingcastError
 
 from ....actors.context import Timer
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.method_names import own_message
 from ....actors.naming import find_class, travels_by_value, wire_name
+from ....actors.shared import NAME_MAX
+from ....actors.spawned import is_spawned
 from ....actors.topics import Inbox, Topic, WhenFull
 from ....actors.verbs import using
 from ...activation.context import open_transaction
@@ -30,11 +39,16 @@ from ...durable.durable_cell import DurableCell
 from ...durable.reminder_table import Reminder
 from ...durable.reminders import SUBSCRIPTION
 from ...supervision.spawn_state import spawn_state_of
+from ..queues.kept_topics import KeptInbox, KeptTopic
 from ..shared import Shared
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...supervision.lifecycle import Lifecycle
+
+
+_UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
+"""Matches the path of an actor that was spawned without a name, or below such a one."""
 
 
 class Terms(NamedTuple):
@@ -47,11 +61,14 @@ class Terms(NamedTuple):
     buffer: int
     when_full: WhenFull
     cursor: str | None
+    schema: int = 1
+    migrate: str | None = None
+    """Where the topic's function is found: ``module:name``."""
 
     @property
     def text(self) -> str:
         """The stored form."""
-        return json.dumps(self)
+        return json.dumps(self if self.schema > 1 else self[: self._fields.index("schema")])
 
     @classmethod
     def parse(cls, text: str) -> Terms:
@@ -68,6 +85,7 @@ class Subscription(Timer):
         self.cell, self.terms, self._topic, self._is_established = cell, terms, topic, is_resumed
         self.reminder: str | None = None
         """The name of the reminder that records it, without which it ends."""
+        self.own_cursor = _own_cursor(cell, terms)
         self._ready = asyncio.Event()
         self._error: BaseException | None = None
         self._task = cell.host.background(self._run())
@@ -88,17 +106,38 @@ class Subscription(Timer):
             what = f"{cell.name} stopped or unsubscribed while it subscribed to topic {self.terms.topic!r}"
             self._error = self._error or ActorStopped(what, certainty=NOT_SENT, actor=cell.name)
             self._ready.set()
+        if cell.retiring in ("ended", "stopped") and _UNNAMED.search(str(cell.key[1]) if is_spawned(cell.key) else ""):
+            cell.host.background(self.delete_own_cursor())  # no later actor has this key
         if cell.timers is not None:
             cell.timers.discard(self)
         if isinstance(cell, DurableCell) and self.reminder is not None:
             cell.reminders.succeeded(self.reminder)  # due at once for the next activation
 
+    async def delete_own_cursor(self) -> None:
+        """Delete the cursor that the actor got without naming one, unless it has subscribed again."""
+        await asyncio.wait([self._task])
+        running = (one for one in self.cell.timers or () if isinstance(one, Subscription))
+        if self.own_cursor is None or any(
+            (one.terms[:2], one.own_cursor) == (self.terms[:2], self.own_cursor) for one in running
+        ):
+            return
+        try:
+            await self._topic.cursor(self.own_cursor).delete()
+        except RingcastError as error:
+            what = "an actor's cursor was not deleted"
+            self.cell.host.log.warning(what, topic=self.terms.topic, cursor=self.own_cursor, error=str(error))
+
+    def _inbox(self) -> Inbox[Any]:
+        if self.own_cursor is not None:
+            return KeptInbox(cast("KeptTopic[Any]", self._topic), self.own_cursor, starts_at_end=True)
+        terms = self.terms
+        return self._topic.subscribe(buffer=terms.buffer, when_full=terms.when_full, cursor=terms.cursor)
+
     async def _run(self) -> None:
         cell, terms = self.cell, self.terms
         for failures in itertools.count(1):
             try:
-                inbox = self._topic.subscribe(buffer=terms.buffer, when_full=terms.when_full, cursor=terms.cursor)
-                async with inbox:
+                async with self._inbox() as inbox:
                     self._is_established = True
                     self._ready.set()
                     await self._forward(inbox)
@@ -125,9 +164,10 @@ class Subscription(Timer):
                 cell.host.log.warning("an actor has missed messages", actor=cell.name, topic=self.terms.topic, n=logged)
             if self.reminder is not None and self._is_deleted():
                 self.cancel()
+                cell.host.background(self.delete_own_cursor())
                 raise asyncio.CancelledError
-            if self.terms.keep is not None:
-                await self._ask(value)
+            if isinstance(inbox, KeptInbox):
+                await self._ask(inbox, value)
             elif (accepted := cell.accept_local((message, (value,), None, None, 0, math.inf, (), None))) is not None:
                 await asyncio.wait([accepted])
 
@@ -136,8 +176,8 @@ class Subscription(Timer):
         cell = cast(DurableCell, self.cell)
         return cell.transaction is None and self.reminder not in cell.reminders.known
 
-    async def _ask(self, value: object) -> None:
-        """Repeat a message of a kept topic until the handler has returned."""
+    async def _ask(self, inbox: KeptInbox[Any], value: object) -> None:
+        """Have the handler run for a message of a kept topic. If it fails, the cursor repeats it, or else this does."""
         cell, terms = self.cell, self.terms
         for failures in itertools.count(1):
             try:
@@ -146,6 +186,8 @@ class Subscription(Timer):
             except Exception as error:
                 what = "a topic's message failed, and is delivered again after a pause"
                 cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method, exc_info=error)
+                if inbox.fail(error, cell.kind.actor.options.supervision.backoff):
+                    return
                 await self._back_off(failures)
 
     async def _back_off(self, failures: int) -> None:
@@ -173,6 +215,11 @@ class Subscriptions:
         of = topic.type
         type_name = wire_name(of) if isinstance(of, type) and not travels_by_value(of) else None
         terms = Terms(topic.name, name, type_name, topic.keep, buffer, when_full, cursor)
+        # `on_start` runs in every activation, so a spawned actor needs no record of what it subscribes to there.
+        is_starting = cell.current is not None and cell.current[0].name == "on_start"
+        if isinstance(topic, KeptTopic):
+            must_be_found = not is_starting and (isinstance(cell, DurableCell) or is_spawned(cell.key))
+            terms = terms._replace(schema=topic.format.schema, migrate=_place_of(topic.format.migration, must_be_found))
         subscription = next((one for one in self._running(topic.name, name) if one.terms == terms), None)
         if subscription is None:
             for replaced in self._running(topic.name, name):
@@ -187,8 +234,6 @@ class Subscriptions:
                 raise
         else:
             await subscription.established()
-        # `on_start` runs in every activation, so a spawned actor needs no record of what it subscribes to there.
-        is_starting = cell.current is not None and cell.current[0].name == "on_start"
         if isinstance(cell, DurableCell):
             subscription.reminder = SUBSCRIPTION + terms.text
         if subscription.reminder is not None or not is_starting:
@@ -199,6 +244,11 @@ class Subscriptions:
         name = self._checked("unsubscribe", topic, method)
         for subscription in self._running(topic.name, name):
             subscription.cancel()  # after a rollback, the restored reminder resumes it
+            if subscription.own_cursor is not None:
+                if (transaction := open_transaction()) is not None:
+                    transaction.keep(subscription.delete_own_cursor)
+                else:
+                    await subscription.delete_own_cursor()
         await self._record(topic.name, name, None)
 
     def resume(self, text: str) -> None:
@@ -209,9 +259,10 @@ class Subscriptions:
             cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method)
         elif not self._running(terms.topic, terms.method):
             of = find_class(terms.type_name) if terms.type_name is not None else None
-            topic = self._shared.open(
-                "topic", terms.topic, of or _annotated_type(cell, terms.method), terms.keep, False
-            )
+            of = of or _annotated_type(cell, terms.method)
+            migrate = None if terms.migrate is None else partial(_migrate, terms.migrate)
+            schema = {"schema": terms.schema, "migrate": migrate} if terms.keep is not None else {}
+            topic = self._shared.open("topic", terms.topic, of, terms.keep, False, **schema)
             subscription = Subscription(cell, topic, terms, is_resumed=True)
             subscription.reminder = SUBSCRIPTION + text if isinstance(cell, DurableCell) else None
 
@@ -249,13 +300,58 @@ class Subscriptions:
             await cast("Lifecycle", cell.host.lifecycle).notes.write(state)
 
 
+def _own_cursor(cell: Cell, terms: Terms) -> str | None:
+    """Return the name of the cursor for an actor that has named none, if its subscription follows it."""
+    if terms.keep is None or terms.cursor is not None:
+        return None
+    if is_spawned(cell.key):
+        actor = str(cell.key[1])
+    elif isinstance(cell, DurableCell):
+        actor = cast("Shared", cell.host.shared).store.row_of(cell.kind.actor, cell.key)
+    else:
+        return None
+    name = f"{terms.method} of {actor}"
+    if len(name) <= NAME_MAX and name.isprintable():
+        return name
+    return f"{terms.method[:100]} of {hashlib.blake2b(ascii(name).encode(), digest_size=16).hexdigest()}"
+
+
+def _place_of(function: Callable[..., Any] | None, must_be_found: bool) -> str | None:
+    """Return the name under which a later activation finds a topic's `migrate`, if it has one."""
+    place = f"{getattr(function, '__module__', '')}:{getattr(function, '__qualname__', '')}"
+    if function is not None and _function_at(place) == function:
+        return place
+    if function is not None and must_be_found:
+        raise TypeError(
+            f"this subscription outlives the activation, and so must migrate={function!r:.100}: define it with `def` "
+            f"at the top of a module, or subscribe in on_start"
+        )
+    return None
+
+
+def _function_at(place: str) -> Any:
+    """Return the object at ``module:name`` in a module that is imported, or None."""
+    module, _, name = place.partition(":")
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def _migrate(place: str, old: Any, schema: int) -> Any:
+    if (function := _function_at(place)) is None:
+        raise LookupError(f"{place} is gone: define it again, or let the actor subscribe again")
+    return function(old, schema)
+
+
 def _annotated_type(cell: Cell, method: str) -> Any:
     """Return the type of a handler's parameter. It stands in for a topic's type that has no importable name."""
     try:
         hints = get_type_hints(cell.kind.actor.messages[method].function)
     except (NameError, TypeError):
         return object
-    return next((hint for name, hint in hints.items() if name != "return" and isinstance(hint, type)), object)
+    kinds = (hint for name, hint in hints.items() if name != "return")
+    return next((hint for hint in kinds if isinstance(hint, type) or get_origin(hint) in (Union, UnionType)), object)
 
 
 def _matches(terms: Terms, topic: str, method: str | None) -> bool:

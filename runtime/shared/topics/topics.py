@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar, cast
@@ -11,6 +12,7 @@ from typing import Any, TypeVar, cast
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
 
+from ....actors.actor import Actor
 from ....actors.topics import Inbox, Topic, WhenFull
 from ....actors.turn import DEADLINE, running_turn
 from ...activation.context import open_transaction
@@ -18,8 +20,9 @@ from ...activation.ownership import check_not_fenced
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
 from ...flow.wakeup import Signal
 from ..owner import OwnedService, Owner, shard_of
-from ..shared import Shared
+from ..shared import Shared, shared_of
 from .hub import Hub
+from .kept_names import KeptNames
 from .publisher import BATCH_BYTES, Publisher
 from .rules import TopicRules, TopicState
 
@@ -43,6 +46,14 @@ class TopicOwner(Owner[TopicRules], name="ringcast:Topics"):
         super().__init__(Topics, TopicRules)
 
 
+class TopicRelay(Actor, name="ringcast:Relay"):
+    """Publishes what durable actors have sent to a topic that is not kept. Its key is the topic's name."""
+
+    async def publish(self, packed: bytes) -> None:
+        """Publish an encoded message."""
+        await shared_of(self).service(Topics).publish(self.context.key, packed)
+
+
 class Topics(OwnedService[TopicState]):
     """The topics to which one node publishes or subscribes."""
 
@@ -55,10 +66,15 @@ class Topics(OwnedService[TopicState]):
         self.publishers: dict[str, Publisher] = {}
         self.hubs: dict[str, Hub] = {}
         self._streams = 0
-        self.verbs = {**self.verbs, "deliver": self.deliver, "exposes": self._exposes}
+        self.kept = shared.service(KeptNames)
+        self.kept.is_plain = lambda name: name in self.publishers or name in self.hubs
+        self.verbs = {**self.verbs, "deliver": self.deliver, "exposes": self._exposes, "takes": self._takes}
 
     async def _exposes(self, name: str) -> bool:
         return name in self.shared.exposed and not self.host.is_leaving
+
+    async def _takes(self, name: str) -> bool:
+        return name in self.shared.exposed_queues and not self.host.is_leaving
 
     # ---- publishing ------------------------------------------------------------------------------
 
@@ -68,6 +84,7 @@ class Topics(OwnedService[TopicState]):
         if (
             publisher is None
             or publisher.may_wait
+            or name in self.kept.known
             or publisher.burst_bytes + len(packed) > BATCH_BYTES
             or monotonic() >= self.host.gate.until_monotonic
             or (hub is not None and room_in(hub.inboxes) <= 0)
@@ -95,6 +112,7 @@ class Topics(OwnedService[TopicState]):
             while True:
                 await self.host.lease_watch.permit()
                 self.shared.require_member(f"topic {name!r}")
+                self.kept.check_plain(name)
                 publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
                 now, until, changed = monotonic(), publisher.blocked_until(), publisher.changed
                 if hub is not None and not hub.has_room:
@@ -279,6 +297,7 @@ class LiveTopic(Topic[T]):
         """Return the service of the node's current run."""
         self._shared.require_member(f"topic {self.name!r}")
         self._topics = self._shared.service(Topics)
+        self._topics.kept.check_plain(self.name)
         return self._topics
 
     async def publish(self, message: T, *, key: Any = None) -> None:
@@ -307,15 +326,31 @@ class LiveTopic(Topic[T]):
         if not topics.try_publish(self.name, packed):
             await topics.publish(self.name, packed, deadline)
 
+    def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        """Return the relay's message and its arguments that do what `publish` does; for `Context.send`."""
+        if method != "publish":
+            raise TypeError(f"send takes the method publish of topic {self.name!r}, not {method}")
+        self.connect()
+        return self._shared.ref(TopicRelay, self.name).publish, (self._storable(*args, **kwargs),)
+
+    def _storable(self, message: T, *, key: Any = None) -> bytes:
+        if not isinstance(message, self._classes):
+            raise self._wrong_type(message)
+        codec = self._shared.store.codec
+        try:
+            return codec.pack(message)
+        except CodecError:
+            raise codec.explain(message, "message") from None
+
     def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
         if cursor is not None:
             raise ValueError(f"cursor={cursor!r} needs stored messages: use topic({self.name!r}, …, keep=seconds)")
         return LiveInbox(self, buffer, when_full)
 
 
-def open_topic(shared: Shared, name: str, of: Any, keep: float | None, expose: bool) -> Topic[Any]:
+def open_topic(shared: Shared, name: str, of: Any, keep: float | None, expose: bool, **schema: Any) -> Topic[Any]:
     """Create the result of `Node.topic`."""
-    topic = LiveTopic[Any](shared, name, of) if keep is None else shared.open("kept_topic", name, of, keep)
+    topic = LiveTopic[Any](shared, name, of) if keep is None else shared.open("kept_topic", name, of, keep, **schema)
     if expose:
         shared.exposed[name] = topic
     return cast("Topic[Any]", topic)
