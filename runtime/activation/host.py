@@ -120,6 +120,7 @@ class Host:
         self.restarts = 0
         self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
+        self._deactivating: set[Cell] = set()
         self._retirements: dict[Cell, asyncio.Event] = {}
         self.lingering = Lingering(self)
         self._idle_sweep = IdleSweep(self)
@@ -180,9 +181,14 @@ class Host:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
         for cell in consume(cells):
             if cell.is_registered:
-                cell.cancel_turns()
+                self.hurry(cell)
                 yield TASK
             yield CHECK
+
+    def hurry(self, cell: Cell) -> None:
+        """Cancel the turns of an activation that must end. Its children and `on_stop` have time limits of their own."""
+        if cell not in self._deactivating:
+            cell.cancel_turns()
 
     def patience_with(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
@@ -310,11 +316,15 @@ class Host:
         else:
             run_slice(job)
 
+    def work_queue(self) -> Scheduler:
+        """Return a scheduler for jobs that must run in order, and whose errors do not stop the node."""
+        return Scheduler(self.background, self._report_job, in_order=True)
+
     def _job_failed(self, error: Exception) -> None:
-        if self.on_failure is None:
-            self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
-        else:
-            self.on_failure(error)
+        (self.on_failure or self._report_job)(error)
+
+    def _report_job(self, error: Exception) -> None:
+        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
 
     def owns(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task is one of this node's runners or background tasks."""
@@ -485,8 +495,18 @@ class Host:
 
     async def _deactivate(self, cell: Cell, reason: str) -> None:
         """Stop children, run `on_stop`, and cancel timers and tasks. The cell stays registered."""
-        cell.cancel_timers()
-        await self.lifecycle.close(cell, reason)
+        self._deactivating.add(cell)
+        try:
+            cell.cancel_timers()
+            await self.lifecycle.close(cell, reason)
+            await self._run_on_stop(cell, reason)
+            await cell.end_tasks()
+        finally:
+            self._deactivating.discard(cell)
+        cell.actor = None
+        forget_replies(cell.remembered)
+
+    async def _run_on_stop(self, cell: Cell, reason: str) -> None:
         actor = cell.actor
         if actor is not None and type(actor).on_stop is not Actor.on_stop:
             cell.number += 1
@@ -496,9 +516,11 @@ class Host:
                     await cell.run_on_stop(actor, reason)
             except (Exception, SystemExit, BaseExceptionGroup) as error:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
-        await cell.end_tasks()
-        cell.actor = None
-        forget_replies(cell.remembered)
+            except asyncio.CancelledError:
+                if self.runners.is_closed or not cell.is_registered or (task := asyncio.current_task()) is None:
+                    raise
+                task.uncancel()  # the cell must still be removed, or its partition would never drain
+                self.log.warning("on_stop was cancelled", actor=cell.name, reason=reason)
 
     async def _release(self, cell: Cell, reason: str) -> None:
         await self.lifecycle.close(cell, reason if cell.is_going else "stopped")  # children kept for a restart

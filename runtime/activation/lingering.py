@@ -104,7 +104,7 @@ class Lingering:
             if had_long_work and self._may_stay:
                 self._host.loop.call_later(self._host.move_seconds, self._hurry, cell, _has_long_work(cell))
             else:
-                cell.cancel_turns()
+                self._host.hurry(cell)
 
     def removed(self, cell: Cell) -> None:
         """Release the key of a lingering actor that has ended, once the output of its turns is written."""

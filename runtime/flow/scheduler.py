@@ -7,46 +7,66 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from .slices import SHORT, Job, run_slice, run_to_end
+from .slices import BUDGET, SHORT, Job, run_to_end
 
 
 class Scheduler:
-    """Takes turns among the unfinished jobs of one node."""
+    """Takes turns among unfinished jobs, or runs them in order."""
 
     def __init__(
-        self, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]], fail: Callable[[Exception], None]
+        self,
+        start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        fail: Callable[[Exception], None],
+        *,
+        in_order: bool = False,
     ) -> None:
-        """Take the function that starts a background task, and the one that handles an error in a later slice."""
-        self._start, self._fail = start, fail
+        """Start with no jobs.
+
+        Args:
+            start: Starts a background task.
+            fail: Handles a job's error. The other jobs go on.
+            in_order: Whether a job waits for the end of earlier ones. A burst of short jobs then shares its slices too.
+        """
+        self._start, self._fail, self._in_order = start, fail, in_order
+        self._spent = 0
         self._jobs: deque[Job] = deque()
         self._task: asyncio.Task[None] | None = None
 
     def run(self, job: Job) -> None:
         """Run a job. Its first slice runs now, unless other jobs are unfinished."""
-        if self._jobs or not run_slice(job, SHORT):
+        if not self._in_order:
+            self._spent = 0
+        if self._jobs or not self._advance(job, BUDGET if self._in_order else SHORT):
             self._jobs.append(job)
             # `asyncio.run` cancels all tasks at its end, and the node needs its jobs to leave.
             if len(self._jobs) == 1 or (self._task is not None and self._task.cancelling()):
                 self._task = None  # an eager task may add jobs before `_start` returns
                 self._task = self._start(run_to_end(self._take_turns()))
 
+    def _advance(self, job: Job, limit: int) -> bool:
+        """Run a job until the costs reach `limit`; return whether it has ended."""
+        try:
+            while self._spent < limit:
+                self._spent += next(job)
+        except StopIteration:
+            pass
+        except Exception as error:
+            self._fail(error)
+        else:
+            return False
+        return True
+
     def _take_turns(self) -> Job:
         jobs = self._jobs
         while True:
-            spent = 0
-            try:
-                while spent < SHORT:
-                    spent += next(jobs[0])
-            except StopIteration:
+            self._spent = 0
+            if self._advance(jobs[0], SHORT):
                 jobs.popleft()
-            except Exception as error:
-                self._fail(error)
-                jobs.popleft()
-            else:
+            elif not self._in_order:
                 jobs.rotate(-1)
             if not jobs:
                 return
-            yield spent
+            yield self._spent
 
 
 class Throttle:

@@ -49,7 +49,6 @@ from .requests import Requests
 from .rows import Notes, Row, RowId, partition_of_path
 from .serving import Server
 from .starting import Starts
-from .work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -82,7 +81,7 @@ class Registry:
         self.on_fenced: Callable[[str, Iterable[Row]], None] = lambda lineage, rows: None
         """Gets the lineage and this node's rows just before a fence drops them."""
         self._fences = 0
-        self._inbox = WorkQueue(host)
+        self._inbox = host.work_queue()
         self._outbox: dict[str, deque[Iterator[Message]]] = {}
         """The unsent replication messages by member, each as an iterator over its parts."""
         self._flush_scheduled = False
@@ -283,7 +282,7 @@ class Registry:
         self._execute(self._leader.tick(monotonic()))
 
     async def _on_messages(self, sender: str, messages: list[Any]) -> None:
-        self._inbox.add(self._receive(sender, messages, self._fences))
+        self._inbox.run(self._receive(sender, messages, self._fences))
 
     def _receive(self, sender: str, messages: list[Any], fences: int) -> Job:
         for parts in messages:

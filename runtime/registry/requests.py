@@ -22,7 +22,6 @@ from .replicas import Replicas
 from .rows import RowId, partition_of_path, row_from_wire, rows_to_wire
 from .serving import Server, WireReply
 from .starting import RETRY
-from .work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -56,7 +55,7 @@ class Requests:
         self._claims: dict[asyncio.Future[list[Any]], tuple[float, RowId]] = {}
         """The deadline and row of each pending claim, earliest first. They share one timer."""
         self._timer: asyncio.TimerHandle | None = None
-        self._wakeups = WorkQueue(host)
+        self._wakeups = host.work_queue()
         system.verbs["row_replies"] = self._on_early_replies
 
     async def ask(self, verb: str, row_id: RowId, args: list[Any]) -> list[Any]:
@@ -189,7 +188,7 @@ class Requests:
             else:
                 continue
             batch[index] = (*request[:3], handled)
-        self._wakeups.add(_resolve(answered))
+        self._wakeups.run(_resolve(answered))
         if moved:
             self._host.background(self._retry(moved, MOVED_DELAY))
 

@@ -21,7 +21,6 @@ from .decisions import Claimed, Effect, Gone, Located, Moved, Noted, Reply, Unpl
 from .host_choice import HostChoice
 from .leader import Leader
 from .rows import RowId, notes_from_wire, row_from_wire, rows_from_wire
-from .work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -66,7 +65,7 @@ class Server:
         self._execute = execute
         self._classes = classes
         self._hosts = hosts
-        self._work = WorkQueue(host)
+        self._work = host.work_queue()
         self._tokens = itertools.count(1)
         self._pending: dict[int, tuple[_Batch, int]] = {}
         system.verbs["row_requests"] = self._on_requests
@@ -83,7 +82,7 @@ class Server:
         loop = self._host.loop
         batch = _Batch(sender, batch_id, [[]] * len(requests), len(requests), loop.create_future())
         asked: dict[int, RowId] = {}
-        self._work.add(self._submit(batch, verb, requests, asked))
+        self._work.run(self._submit(batch, verb, requests, asked))
         timer = loop.call_later(REQUEST_TIMEOUT, _finish, batch)
         try:
             await batch.done

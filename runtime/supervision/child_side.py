@@ -229,7 +229,7 @@ class ChildSide:
                 methods = ", ".join(envelope[0].name for envelope in running)
                 what = "turns are cancelled because their actor must stop"
                 self._host.log.warning(what, actor=cell.name, methods=methods, after=self._patience)
-                cell.cancel_turns()
+                self._host.hurry(cell)
 
         if cell.current is not None or cell.side:
             self._host.loop.call_later(self._patience, give_up)

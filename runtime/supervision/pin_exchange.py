@@ -66,5 +66,6 @@ class PinExchange:
         update = Update(number, [((name, key), is_pinned) for name, key, is_pinned in changes])
         changed = self._pins.receive((sender[0], sender[1]), (to[0], to[1]), update)
         if changed:
+            self._watchers.unpinned.update(key for key, is_pinned in update.changes if not is_pinned)
             self._host.lingering.follow(changed)
         return changed is not None

@@ -195,7 +195,7 @@ class SupervisorSide:
                 return True
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
-        known = await self._request(parent, "report", cell.me, event, reason, is_obsolete=is_obsolete)
+        known = await self._call_host_of(parent, "report", cell.me, event, reason, is_obsolete=is_obsolete)
         if not known and not is_obsolete():
             self._move_to_root(cell, event)
 
@@ -315,7 +315,7 @@ class SupervisorSide:
                     if self._is_here(ref):
                         self._child_side.end(ref._type_name, ref._key)
                     else:
-                        self._host.background(self._request(ref, "end"))
+                        self._host.background(self._call_host_of(ref, "end"))
                 case Escalate(child, restarts):
                     assert parent is not None, "the root never fails"
                     self._escalate(parent, cast("ActorRef", child), restarts)
@@ -358,7 +358,7 @@ class SupervisorSide:
     async def _start_there(
         self, parent: Cell | None, children: Children, child: ActorRef, rest: tuple[Any, ...]
     ) -> None:
-        if not await self._request(child, "start", *rest):
+        if not await self._call_host_of(child, "start", *rest):
             self._handle_event(parent, children, child, "gone", "")
 
     def _stop(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
@@ -392,7 +392,7 @@ class SupervisorSide:
     async def _halt(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
         """End a child's activation, and report the result to `Children`."""
         # A child that is lost meanwhile restarts on another node, and must not be halted there.
-        is_kept = await self._halt_run(children, child) or await self._request(
+        is_kept = await self._halt_run(children, child) or await self._call_host_of(
             child, "halt", is_obsolete=lambda: children.stopping != child
         )
         if is_kept and children.stopping != child and child in children and not children.is_closing:
@@ -400,7 +400,7 @@ class SupervisorSide:
         elif is_kept or children.stopping == child:
             self._handle_event(parent, children, child, "halted" if is_kept else "gone", "")
 
-    async def _request(
+    async def _call_host_of(
         self, ref: ActorRef, verb: str, *rest: Any, is_obsolete: Callable[[], bool] = lambda: False
     ) -> Any:
         """Send a request to an actor's current node until it replies; None if the actor ended or `is_obsolete()`."""
@@ -470,18 +470,13 @@ class SupervisorSide:
             await (asyncio.gather(*queries) if queries else asyncio.sleep(0))
 
     async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
-        while children.is_started(child):  # false if the child was lost meanwhile; the registry restarts it
-            where = self._registry.locations.of(child._type_name, child._key, child._node or "")
-            try:
-                event = where and await self._system.call(where, "take_over", child._type_name, child._key)
-            except CallError:
-                await self._host.wait_for_view(RETRY_DELAY)
-                continue
-            if event is None:
-                self.away(parent, child)
-            else:
-                self._handle_event(parent, children, child, event, "")
-            return
+        is_started = partial(children.is_started, child)  # false if it is lost meanwhile; the registry restarts it
+        where = self._registry.locations.of(child._type_name, child._key, child._node or "")
+        event = where and await self._system.call_while(is_started, where, "take_over", child._type_name, child._key)
+        if event is not None:
+            self._handle_event(parent, children, child, event, "")
+        elif is_started():
+            self.away(parent, child)
 
     async def close(self, parent: Cell, reason: str) -> None:
         """Stop an actor's children in reverse start order, because its activation is ending.

@@ -109,8 +109,10 @@ class WatcherSide:
         self._by_watcher: dict[Target, dict[Target, int]] = {}
         self._notified: OrderedDict[tuple[Target, Target], int] = OrderedDict()
         """The view number of the last notice, by keyed watcher and target."""
+        self.unpinned: set[Target] = set()
+        """The actors that have finished lingering since the last review. They are not lost with that node."""
         self._handing: set[asyncio.Task[Any]] = set()
-        self._review: Job = self._review_watches([], set())
+        self._review: Job = self._review_watches([], set(), set())
         """Checks the watches against the current view."""
         system.verbs["ended"] = self._on_ended
         system.verbs["rewatch"] = self._on_rewatch
@@ -373,7 +375,8 @@ class WatcherSide:
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
         self._finish_review()
-        self._review = self._review_watches(list(self._watches), {member.identity for member in view.members})
+        runs, unpinned, self.unpinned = {member.identity for member in view.members}, self.unpinned, set()
+        self._review = self._review_watches(list(self._watches), runs, unpinned)
         self._host.run_in_slices(self._review)
 
     def _finish_review(self) -> None:
@@ -381,15 +384,15 @@ class WatcherSide:
         for _ in self._review:
             pass
 
-    def _review_watches(self, numbers: list[int], runs: set[Identity]) -> Job:
+    def _review_watches(self, numbers: list[int], runs: set[Identity], unpinned: set[Target]) -> Job:
         for number in numbers:
             watch = self._current(number)
             if watch is not None and watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
                 self._hand_over(number, watch)
                 yield TASK
-            yield TASK if self._follow_target(number, runs) else 2 * CHECK
+            yield TASK if self._follow_target(number, runs, unpinned) else 2 * CHECK
 
-    def _follow_target(self, number: int, runs: set[Identity]) -> bool:
+    def _follow_target(self, number: int, runs: set[Identity], unpinned: set[Target]) -> bool:
         """Fire a watch or register it again if its target is lost or has moved; return whether it has."""
         watch, kinds = self._current(number), self._host.kinds
         if watch is None or watch.seeking is not None or watch.reason is not None:
@@ -397,7 +400,7 @@ class WatcherSide:
         name, key = watch.target
         is_keyed = watch.ref._node is None
         if watch.host is None or watch.host not in runs:
-            if is_keyed and watch.host is not None and not kinds.named(name).is_durable:
+            if is_keyed and watch.host and not (kinds.named(name).is_durable or watch.target in unpinned):
                 self._fire(number, "lost")
                 return True
         elif not is_keyed or kinds.owner_or_none(kinds.named(name), key) in (None, watch.host[0]):
@@ -475,13 +478,16 @@ class WatcherSide:
         watcher_id, target_id = (watcher[0], watcher[1]), (target[0], target[1])
         if since <= self._notified.get((watcher_id, target_id), -1):
             return True
+        if reason is None and host is not None and self._is_lost(target_id, hint, (host[0], host[1])):
+            owner = self._owner(watcher_id)
+            if owner != self._host.node_id and (owner is None or await self.may_watch(owner)):
+                return False  # this node's view is behind, and may lack the target's node because that has just joined
+            reason = "lost"
         number = self._by_watcher.get(watcher_id, {}).get(target_id)
         if number is None:
             ref = self._host.kinds.ref_by_name(*target_id, hint)
             number = self._add(Watch(ref, watcher=watcher_id, since=since))
         watch = self._watches[number]
-        if reason is None and host is not None and self._is_lost(watch, (host[0], host[1])):
-            reason = "lost"
         if reason is not None:
             await self._back_up(number, watch)
             self._fire(number, reason)
@@ -491,16 +497,18 @@ class WatcherSide:
             self._hand_over(number, watch)
         return True
 
-    def _is_lost(self, watch: Watch, host: Identity) -> bool:
+    def _is_lost(self, target: Target, hint: str | None, host: Identity) -> bool:
         """Return whether the target is a non-durable keyed actor whose `host` has left the view."""
         kinds = self._host.kinds
         member = kinds.members.get(host[0])
         is_over = member is None or member.identity != host
-        return is_over and watch.ref._node is None and not kinds.named(watch.target[0]).is_durable
+        return is_over and hint is None and not kinds.named(target[0]).is_durable
 
     async def handed_over(self, seconds: float) -> None:
         """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
         end = monotonic() + seconds
+        if (view := self._host.kinds.view) is not None:
+            self.view_changed(view)  # for the watchers that have lingered until now
         await run_to_end(self._review)
         while not self._lifecycle.watched.is_clear and monotonic() < end:
             await self._host.wait_for_view(STALE_DELAY)

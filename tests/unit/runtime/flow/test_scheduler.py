@@ -71,3 +71,22 @@ async def test_jobs_still_run_after_all_tasks_were_cancelled() -> None:
     scheduler.run(job("later"))
     await asyncio.wait(asyncio.all_tasks() - before)
     assert done == ["earlier", "later"]
+
+
+async def test_a_burst_of_jobs_in_order_shares_its_slices_and_outlives_a_failure() -> None:
+    done, errors = list[int](), list[Exception]()
+
+    def job(number: int) -> Job:
+        done.append(number)
+        yield SHORT
+        done.append(number)
+        if number in (0, 20):
+            raise LookupError
+
+    async with asyncio.TaskGroup() as group:
+        scheduler = Scheduler(group.create_task, errors.append, in_order=True)
+        for number in range(30):
+            scheduler.run(job(number))
+        assert len(done) <= 2 * BUDGET // SHORT
+    assert done == sorted([*range(30)] * 2)
+    assert len(errors) == 2

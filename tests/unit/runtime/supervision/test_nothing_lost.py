@@ -112,6 +112,50 @@ async def test_stopping_an_idle_actor_tells_its_watchers() -> None:
         assert seen.told == ["stopped"]
 
 
+@simulated
+async def test_an_end_in_the_last_turn_before_a_move_is_told() -> None:
+    async with cluster(3, hosts=HERE) as c:
+        key = key_on(c, Job, c.node(2))
+        task = await watch_from(c.node(0), key)
+        await tell(c.ref(Job, key).end_after, 1.0)
+        await c.leave(2)
+        await asyncio.wait_for(task, 5)
+        assert len(seen.told) == 1
+
+
+class Slow(Actor):
+    async def work(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def on_stop(self, reason: str) -> None:
+        await asyncio.sleep(1.5)
+        seen.told.append(reason)
+
+
+@simulated
+async def test_an_actor_that_is_in_on_stop_when_its_time_for_a_move_ends_still_moves() -> None:
+    async with cluster(2, hosts=HERE, data_dir="/data") as c:
+        key = key_on(c, Slow, c.node(1))
+        await c.leave(1)
+        await tell(c.ref(Slow, key).work, 2.0)
+        await c.start(1)
+        await using(c.ref(Slow, key), timeout=5).work(0)
+        assert seen.told == ["moved"]
+
+
+@simulated
+async def test_a_join_does_not_report_a_living_actor_as_lost() -> None:
+    async with cluster(3, hosts=HERE, data_dir="/data") as c:
+        job, watcher = c.ref(Job, key_on(c, Job, c.node(0))), c.ref(Watcher, key_on(c, Watcher, c.node(2)))
+        await c.leave(2)
+        await watcher.follow(job)
+        await c.start(2)
+        watchers, later = c.node(2).node._parts.lifecycle.watchers, ["a node of a later view", 1]
+        assert not await c.node(2).run(lambda _: watchers._on_rewatch(["Other", 0], ["Job", 0], None, later, 1, None))
+        await asyncio.sleep(3)
+        assert not seen.told
+
+
 class Till(Actor):
     def __init__(self) -> None:
         self._count = 0
