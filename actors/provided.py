@@ -56,7 +56,7 @@ class _Dependency:
     def __get__(self, actor: Any, owner: type | None = None) -> object:
         if actor is None:
             return self
-        own: dict[str, object] = vars(actor)
+        own: dict[str, object] = actor.__dict__
         if self._attribute in own:
             return own[self._attribute]
         try:

@@ -36,6 +36,7 @@ from ...discovery.sources.dns import Dns
 from ...discovery.threads import LoopThread
 from .client import Client
 
+F = TypeVar("F", bound=Callable[..., object])
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -91,7 +92,7 @@ class BlockingClient(TopicAccess, QueueAccess):
         handle = getattr(method, "__self__", None)
         if handle is not None and not isinstance(handle, ActorRef) and (recipe := self._recipe_of(handle)):
             session = self._current()
-            return session.run(lambda _: session.method_of(handle, recipe, method.__name__)(*args, **kwargs))
+            return session.run(lambda _: session.method_of(handle, recipe, method)(*args, **kwargs))
         bind = _binder(method, "call", streams=False)
         return self._current().run(lambda client: bind(client)(*args, **kwargs))
 
@@ -183,7 +184,7 @@ class BlockingClient(TopicAccess, QueueAccess):
             return self._session
 
 
-def _binder(method: object, verb: str, *, streams: bool) -> Callable[[Client], Any]:
+def _binder(method: F, verb: str, *, streams: bool) -> Callable[[Client], F]:
     """Return a function that gives the same method of the same actor, for calls through a client.
 
     Raises:
@@ -301,12 +302,12 @@ class _Session:
 
     # ---- on the session's thread ---------------------------------------------------------------------
 
-    def method_of(self, handle: object, recipe: Callable[[Client], object], name: str) -> Any:
-        """Return a method of the connected client's handle to the same shared object."""
+    def method_of(self, handle: object, recipe: Callable[[Client], object], method: F) -> F:
+        """Return the same method of the connected client's handle to the same shared object."""
         assert self._client is not None, "work begins when the client is connected"
         if handle not in self._handles:
             self._handles[handle] = recipe(self._client)
-        return getattr(self._handles[handle], name)
+        return cast(F, getattr(self._handles[handle], method.__name__))
 
     def _begin(self, work: Callable[[Client], Awaitable[object]], outcome: _Outcome, context: Context) -> None:
         outcome.task = self._thread.loop.create_task(self._do(work, outcome), context=context)
