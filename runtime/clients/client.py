@@ -24,6 +24,7 @@ from ...actors.actor import Actor
 from ...actors.keys import ActorKey, plain_key
 from ...actors.messages import Message
 from ...actors.props import ActorT
+from ...actors.queues import QueueWriterAccess
 from ...actors.ref import ActorRef
 from ...actors.topics import TopicAccess
 from ...actors.unpickled import serve_unpickled_refs
@@ -61,7 +62,7 @@ HALF_FRAME = 10.0
 DEAD_LETTERS_KEPT = 100
 
 
-class Client(TopicAccess, TaskMethods):
+class Client(TopicAccess, QueueWriterAccess, TaskMethods):
     """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
@@ -248,8 +249,11 @@ class Client(TopicAccess, TaskMethods):
         return self._uplink.node
 
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
-        from .topics import ClientTopic  # imported on first use
+        from .queues import ClientQueue  # imported on first use
+        from .topics import ClientTopic
 
+        if what == "queue":
+            return ClientQueue[Any](lambda: self._router, *args)
         return ClientTopic[Any](self._router, lambda: self.node, *args)
 
     @overload

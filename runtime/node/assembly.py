@@ -127,6 +127,7 @@ class Parts:
             start_patience=config.store_start_timeout,
             user=partial(self.options.describe, self.trust) if self.options.describe is not None else None,
         )
+        self.store.post.connect(system, lifecycle.spawner.locate, is_limited=self.trust.is_limited)
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
         self.shared = shared
