@@ -185,6 +185,10 @@ class Shared:
             )
         return await run(*args)
 
+    async def operate(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Answer a request of `ringcast queue`; see `queues.operator`."""
+        return cast("dict[str, Any]", await load("queues.operator:answer")(self, request))
+
     def snapshot(self) -> dict[str, list[dict[str, Any]]]:
         """Return the rows of each service in use, such as ``locks`` and ``topics``."""
         return {name: service.snapshot() for name, service in self._services.items()}

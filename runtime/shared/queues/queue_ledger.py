@@ -24,6 +24,7 @@ import hashlib
 import math
 from bisect import bisect_left, insort
 from collections.abc import Collection
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .inventory import COUNTS_KEY, Counts
@@ -72,7 +73,13 @@ class QueueLedger(Ledger):
         self.is_deleted = False
         """Whether `Queue.delete` has ended, and nothing was added since."""
         self._stored_counts: Counts | None = None
-        self.operations |= {"cancel": self._cancel, "clear": self._clear, "deleted": self._note_deleted}
+        self.operations |= {
+            "cancel": self._cancel,
+            "clear": self._clear,
+            "deleted": self._note_deleted,
+            "retry": partial(self._settle_failed, "retry"),
+            "drop": partial(self._settle_failed, "drop"),
+        }
 
     @property
     def counts(self) -> Counts:
@@ -120,14 +127,18 @@ class QueueLedger(Ledger):
         if verb == "failed":
             page, after = await self.items.page("f", argument)
             return [[key[1:], *decode(record)] for key, record in page], after
-        key = f"f{argument}"
-        if not (found := await self.items.find([key])):
-            return False
-        self.items.set(key, None)
-        self.head["failed"] -= 1
-        if verb == "retry":
-            self._append(decode(found[key])[1], 0, 0.0, _tag_of(key))
-        return True
+        return bool((await self._settle_failed(verb, [argument]))[0])
+
+    async def _settle_failed(self, verb: str, ids: list[str]) -> tuple[list[str], int]:
+        """Retry or drop up to a page of failed items. Return the ids that were found, and how many were looked at."""
+        keys = [f"f{id}" for id in ids[: self.items.page_size]]
+        found = await self.items.find(keys)
+        for key in sorted(found):
+            self.items.set(key, None)
+            self.head["failed"] -= 1
+            if verb == "retry":
+                self._append(decode(found[key])[1], 0, 0.0, _tag_of(key))
+        return [key[1:] for key in sorted(found)], len(keys)
 
     async def _cancel(self, id: str) -> bool:
         """Delete the waiting items that were put with an id, and forget the id if there was one."""
