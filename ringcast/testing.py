@@ -26,7 +26,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from .actors.durable import DurableActor
 from .actors.keys import ActorKey
@@ -46,6 +46,9 @@ from .runtime.simulation.checks.store import HEALTHY, Weather
 from .runtime.simulation.simulation import LIMIT, PORT
 from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
 from .security.variables import variable
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 __all__ = [
     "Cluster",
@@ -186,7 +189,7 @@ class ClusterNode:
         """Return this node's counters; see `Node.stats`."""
         return self.node.stats()
 
-    def provided(self, key: type[T] | Callable[..., T]) -> T:
+    def provided(self, key: TypeForm[T]) -> T:
         """Return the value that this node's provider has made; see `Node.provided`."""
         return self.node.provided(key)
 

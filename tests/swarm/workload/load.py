@@ -83,7 +83,7 @@ class Load:
         except ERRORS:
             pass
         except Exception as error:
-            record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
+            self._surprised(activity, error)
         finally:
             record.unfinished[self._process, activity.__name__] -= 1
 
@@ -91,6 +91,10 @@ class Load:
         try:
             await activity(self._origin, record.random(activity.__name__, self._process))
         except Exception as error:
+            self._surprised(activity, error)
+
+    def _surprised(self, activity: Activity, error: Exception) -> None:
+        if self._process not in record.gone:  # the end of a simulation closes the coroutines of killed processes
             record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
 
     async def _follow(self, node: Node, standing: dict[asyncio.Task[None], Activity]) -> None:
