@@ -1,0 +1,73 @@
+"""Write what a release stores into a folder.
+
+    python -m tests.released.make_data data-COMMIT     in a checkout of that commit
+
+Needs PostgreSQL and Redis on this machine. Run once for each commit that changes a stored form, and never again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import socket
+import sqlite3
+import subprocess
+import sys
+import tempfile
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import redis
+
+from tests.released.check import HERE, apart, program
+from tests.servers import postgresql_server, redis_server
+
+STEPS = [("objects.py", "future"), ("ledger.py", "write"), ("objects.py", "crash"), ("objects.py", "past")]
+"""The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
+
+
+def write(store: str) -> None:
+    for name, step in STEPS:
+        program(name, step, store)
+
+
+def impersonal(stored: bytes) -> None:
+    for word in (f'"{socket.gethostname()}"', os.getcwd(), str(HERE), f"{tempfile.gettempdir()}/", f"{Path.home()}/"):
+        assert word.encode() not in stored, f"the data names this machine: {word}"
+
+
+def main() -> None:
+    out = HERE / sys.argv[1]
+    out.mkdir()
+    with tempfile.TemporaryDirectory() as folder:
+        write(f"sqlite:///{folder}/store.sqlite")
+        with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as file:
+            file.execute("VACUUM")  # free pages hold what was deleted
+        impersonal(stored := Path(folder, "store.sqlite").read_bytes())
+        (out / "store.sqlite").write_bytes(stored)
+    with postgresql_server() as server:
+        write(server.address)
+        dump = ["pg_dump", "--inserts", "--no-owner", "--no-privileges", "-d", server.address]
+        text = subprocess.run(dump, check=True, capture_output=True, text=True).stdout
+        impersonal(text.encode() + bytes.fromhex("".join(re.findall(r"'\\x([0-9a-f]*)'", text))))
+        lines = [
+            line
+            for line in text.splitlines()
+            if line and not line.startswith(("--", "SET ", "SELECT pg_catalog", "\\"))
+        ]
+        (out / "postgresql.sql").write_text("\n".join(lines) + "\n", "utf-8")
+    with redis_server() as server:
+        write(server.address)
+        client: Any = redis.Redis.from_url(server.address)  # pyright: ignore[reportUnknownMemberType]
+        rows = {b64encode(key).decode(): b64encode(client.dump(key)).decode() for key in sorted(client.keys("*"))}
+        client.config_set("rdbcompression", "no")
+        impersonal(b"".join(key + client.dump(key) for key in client.keys("*")))
+        (out / "redis.json").write_text(json.dumps(rows, indent=0), "utf-8")
+
+
+if __name__ == "__main__":
+    with apart():
+        main()
