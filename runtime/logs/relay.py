@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import sys
 from collections.abc import Iterator, Mapping
@@ -46,8 +47,24 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         print_traceback(printed := StringIO(), raised)
         record.exc_text = printed.getvalue().lstrip("\n")
     logger.handle(record)
-    is_printed = any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
-    return is_printed and bool(logger.filter(record))
+    if not logger.filter(record):
+        return False
+    _report_to_sentry(record)
+    return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
+
+
+def _report_to_sentry(record: logging.LogRecord) -> None:
+    """Make a Sentry event of a record, if the application uses Sentry and that has not done so itself.
+
+    From version 3, its SDK turns records into events only on request. But the runtime has caught these exceptions in
+    the application's place, so they would otherwise never show as crashes.
+    """
+    sentry: Any = sys.modules.get("sentry_sdk")
+    if sentry is None or not (client := sentry.get_client()).is_active():
+        return
+    integration = client.get_integration("logging")
+    if integration is None or getattr(integration, "_event_handler", True) is None:
+        importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)
 
 
 def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:

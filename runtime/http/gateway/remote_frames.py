@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 import sys
+from functools import lru_cache
+from pathlib import PurePath
 from types import FrameType, TracebackType
 
 FRAMES_MAX = 50
@@ -30,5 +32,12 @@ def _frame(file: str, line: int, function: str) -> FrameType:
     """Return a finished frame without variables. Frames cannot be constructed, so fixed code runs under these names."""
     names: dict[str, FrameType] = {}
     code = _CODE.replace(co_filename=file, co_name=function, co_qualname=function, co_firstlineno=line)
-    exec(code, {"current_frame": sys._getframe}, names)
+    exec(code, {"__name__": _module_in(file), "current_frame": sys._getframe}, names)
     return names.pop("frame")
+
+
+@lru_cache(maxsize=1000)
+def _module_in(file: str) -> str:
+    """Return the name of a file's module. Error trackers need one to show the source."""
+    loaded = ((name, getattr(module, "__dict__", {})) for name, module in list(sys.modules.items()))
+    return next((name for name, names in loaded if names.get("__file__") == file), PurePath(file).stem)

@@ -1,0 +1,147 @@
+"""`NodeConfig` as text, and the application's own node under `ringcast up`."""
+
+import dataclasses
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from ringcast import ConfigError, Node, NodeConfig, OneForOne
+from ringcast.runtime.cli import up
+from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.node.config_variable import config_from_environment
+from tests.unit.runtime.http.web_client import LIMIT, fetch
+
+ROOT = OneForOne(max_restarts=77)
+
+
+def test_every_field_can_be_set() -> None:
+    values = {field.name: getattr(NodeConfig(), field.name) for field in dataclasses.fields(NodeConfig)}
+    settings = [f"{name}={value}" for name, value in (values | {"root": f"{__name__}:ROOT"}).items()]
+    assert config_from_environment(*settings) == NodeConfig(root=ROOT)
+
+
+def test_options_add_to_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RINGCAST_CONFIG", " ask_timeout = 5, in_flight_bytes=64MiB\npickle=off profile=wan,")
+    assert config_from_environment("ask-timeout=2.5", "task_slots=3") == NodeConfig(
+        ask_timeout=2.5, in_flight_bytes=64 << 20, pickle=False, profile="wan", task_slots=3
+    )
+    assert Node(discovery=[])._config.ask_timeout == 5
+
+
+@pytest.mark.parametrize(
+    ("setting", "says"),
+    [
+        ("ask_timeot=1", "did you mean ask_timeout"),
+        ("x=1", "there are ask_timeout"),
+        ("ask_timeout", "name=value"),
+        ("ask_timeout=5s", "without a unit"),
+        ("ask_timeout=nan", "greater than 0"),
+        ("client_calls=1.5", "whole number"),
+        ("client_calls=none", "whole number"),
+        ("copy_local=maybe", "true or false"),
+        ("root=nowhere:X", "MODULE:NAME"),
+    ],
+)
+def test_a_wrong_setting_is_named(setting: str, says: str) -> None:
+    with pytest.raises(ConfigError, match=says):
+        config_from_environment(setting)
+
+
+@pytest.fixture
+def ran(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
+    """Record the nodes that `ringcast up` would run. The module `own` has the application's."""
+
+    async def serve(node: Node, *_: object) -> bool:
+        nodes.append(node)
+        return True
+
+    nodes: list[Node] = []
+    module: Any = ModuleType("own")
+    module.open, module.fixed = Node, lambda: Node(cluster="fixed", config=NodeConfig())
+    module.made, module.number = Node(discovery=[]), 7
+    monkeypatch.setitem(sys.modules, "own", module)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(up, "serve", serve)
+    return nodes
+
+
+def test_options_fill_in_what_the_applications_node_leaves_open(ran: list[Node]) -> None:
+    options, before = ["--cluster=c", "--alone", "--label=a=b", "--config=ask_timeout=3"], dict(os.environ)
+    for words in (["--node=own:open", *options], options):
+        assert CliRunner().invoke(cli, ["up", *words]).exit_code == 0
+        node = ran.pop()
+        assert (node.cluster, node._options.discovery, node._options.labels) == ("c", (), {"a": "b"})
+        assert node._config.ask_timeout == 3
+    assert dict(os.environ) == before
+    assert CliRunner().invoke(cli, ["up", "--node=own:made"]).exit_code == 0
+    assert ran.pop() is sys.modules["own"].made
+    assert CliRunner().invoke(cli, ["up", "--node=own:fixed"], env={"RINGCAST_CLUSTER": "other"}).exit_code == 0
+    assert ran.pop().cluster == "fixed"
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [
+        ("--node=own", "module:name"),
+        ("--node=own:absent", "has no 'absent'"),
+        ("--node=own:number", "takes a Node"),
+        ("--node=own:fixed --cluster=c", "--cluster has no effect"),
+        ("--node=own:fixed --config=ask_timeout=3", "--config has no effect"),
+        ("--node=own:made --seed=127.0.0.1:1", "--seed or --dns has no effect"),
+        ("--node=own:open --seed=127.0.0.1:1 --dns=localhost:1", "either"),
+    ],
+)
+def test_a_wrong_or_overruled_option_is_refused(ran: list[Node], words: str, says: str) -> None:
+    result = CliRunner().invoke(cli, ["up", *words.split()])
+    assert (result.exit_code, ran) == (2, [])
+    assert says in result.output
+
+
+APPLICATION = """
+from prometheus_client import Gauge
+from ringcast import Actor, Node
+
+Gauge("shop_balance", "What the till holds.").set(-3)
+
+class Till(Actor, expose=True):
+    async def count(self, rows: list[dict[str, int]]) -> int:
+        return len(rows)
+
+node = Node(labels={"own": "yes"})
+"""
+
+
+@pytest.mark.slow
+def test_the_applications_node_and_a_gateway_as_processes(tmp_path: Path) -> None:
+    import httpx
+
+    from tests.integration.web.processes import Commands
+    from tests.servers import free_port
+
+    (tmp_path / "tills.py").write_text(APPLICATION)
+    seed, http = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+    with Commands(tmp_path) as commands:
+        options = "--http=127.0.0.1:0", f"--seed={seed}", "--config=client_max_values=50000", "--root-path=/api/"
+        gateway = commands.start("gateway", "tills", *options)
+        web = commands.enter_context(httpx.Client(base_url=gateway["url"], timeout=LIMIT, trust_env=False))
+        assert [web.get(path).status_code for path in ("/livez", "/readyz", "/metrics")] == [200, 503, 200]
+        assert web.get("/metrics", headers={"X-Forwarded-For": "192.0.2.1"}).status_code == 403
+        assert web.get("/openapi.json").json()["servers"] == [{"url": "/api"}]
+        commands.start("up", "--node=tills:node", "--workers=1", f"--listen={seed}", "--alone", f"--http={http}")
+        end = time.monotonic() + LIMIT
+        while not web.get("/readyz").is_success:
+            assert time.monotonic() < end
+            time.sleep(0.1)
+        for path in ("/Till/1/count", "/api/Till/1/count"):
+            assert web.post(path, content=json.dumps({"rows": [{"n": 1}] * 10_000})).json() == 10_000
+        assert [one.value for one in fetch(http, "/metrics").samples() if one.name == "shop_balance"] == [-3]
+        gateway["process"].send_signal(signal.SIGTERM)
+        assert gateway["process"].wait(LIMIT) == 0
