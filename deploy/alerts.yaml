@@ -99,6 +99,20 @@ groups:
         annotations:
           summary: Queue {{ $labels.queue }} has items with no tries left. `ringcast queue failed` lists them.
 
+      - alert: RingcastMessagesPutAside
+        expr: ringcast_sent_messages{state="put_aside"} > 0
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} has given up delivering sent messages. `ringcast state unsent` lists them.
+
+      - alert: RingcastMessagesUndelivered
+        expr: ringcast_findings{rule="undelivered"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Sent messages on node {{ $labels.node }} do not reach their target. `ringcast state unsent` says why.
+
       - alert: RingcastGatewayErrors
         expr: >-
           sum by (job) (rate(ringcast_gateway_responses_total{status=~"5.."}[5m]))

@@ -42,6 +42,8 @@ METRICS = {
     "store_errors_total": "Store operations that failed.",
     "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
     "findings": "What `ringcast status` reports about this node and its actors, by rule.",
+    "sent_messages": "Messages that durable actors have sent with their state, and that wait or are put aside.",
+    "sent_messages_delivered_total": "Messages that durable actors have sent with their state, and that have arrived.",
     "queue_items": "Items of the work queues that this node owns, by queue and state.",
     "tasks": "Tasks that wait or run, by function and state.",
     "topic_subscribers": "Subscribers of topics.",

@@ -132,6 +132,15 @@ const TABLES = {
     ],
   },
   locks: { columns: [text("lock", "name", code), number("held", "held"), number("waiting", "waiting")] },
+  undelivered: {
+    columns: [
+      text("message", "target", (target, row) => [link(target), code(`.${row.method}`), soft(row.error)]),
+      text("from", "actor", name => link(name)),
+      text("id", "id", code),
+      short("state", "is_put_aside", isAside => flagged(isAside ? "put aside" : "retried", isAside)),
+      number("tries", "tries"),
+    ],
+  },
   warnings: {
     empty: "None.",
     columns: [
@@ -159,7 +168,7 @@ function sorted(rows, sorting) {
 }
 
 function showTable(id) {
-  const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id], sorting);
+  const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
   $(id).parentElement.hidden = !rows.length && !empty;
   if (!rows.length) return patch($(id), soft(empty));
   const head = columns.map(({ label, key, kind }) =>

@@ -48,6 +48,10 @@ def node_series(report: Report) -> Iterator[Series]:
     yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
     yield series("store_errors_total", report["store"]["errors"])
     yield series("store_conflicts_total", report["store"]["conflicts"])
+    if "outbox" in report:
+        yield series("sent_messages", report["outbox"]["waiting"], state="waiting")
+        yield series("sent_messages", report["outbox"]["put_aside"], state="put_aside")
+        yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():

@@ -10,6 +10,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
+    {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
     {"what": "dissolve", "node": id}                          discard the view and start over
@@ -68,6 +69,9 @@ LIMIT: Final = 5.0
 AUDITED: Final = {
     "state": "state shown",
     "delete state": "state deleted",
+    "unsent": "messages shown",
+    "retry sent": "messages retried",
+    "drop sent": "messages dropped",
     "restart": "actor restarted",
     "restart outcome": None,
 }
@@ -206,6 +210,9 @@ class Control:
                 return await self._restarts.outcome(request["actor"])
             case "restart outcome":
                 return await self._restarts.outcome(request["actor"])
+            case "unsent" | "retry sent" | "drop sent":
+                answer = await self._reports.store.post.answer(request["what"], request.get("ids"))
+                record(ids=" ".join(answer.get("ids", ())) or None)
             case _:
                 from ..durable.admin import StoredActor
 

@@ -8,7 +8,7 @@ from typing import TypedDict
 from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import Load, notable
 from .rows import is_near_limit
-from .shapes import ActorRow, MemberRow, Report
+from .shapes import ActorRow, MemberRow, OutboxReport, Report
 from .wording import clipped, counted, duration, messages_wait
 
 SHOWN = 5
@@ -17,7 +17,7 @@ LONG_STALL = 1.0
 RECENT = 60.0
 
 OWN_RULES = (
-    *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items"),
+    *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items", "put_aside", "undelivered"),
     *("failing", "no_node", "queue", "slow_turn"),
 )
 """The rules that a node can apply to itself."""
@@ -121,10 +121,23 @@ def of_node(member: MemberRow, report: Report) -> Iterator[Attention]:
         last = letters[0]
         detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
         yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
+    if "outbox" in report:
+        yield from _of_outbox(node, report["outbox"])
     for queue in report["usage"].get("queues", ()):
         if failed := queue["counts"].get("failed"):
             detail = "No tries are left. The queue's failed() lists the errors; then call retry or drop."
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
+
+
+def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
+    if count := outbox["put_aside"]:
+        what = f"Node {node} has put aside {counted(count, 'sent message')} whose handler kept failing"
+        detail = "`ringcast state unsent` lists them. Then run `ringcast state retry ID` or `ringcast state drop ID`."
+        yield finding("put_aside", what, detail, node)
+    if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):
+        what = f"{row['actor']} cannot deliver {row['method']} to {row['target']}: {row['error']}"
+        detail = f"It is retried, and {messages_wait(row['waiting'])} in that line. `ringcast state unsent` lists all."
+        yield finding("undelivered", what, detail, node, row["actor"])
 
 
 def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:

@@ -10,7 +10,7 @@ from . import attention
 from .attention import Attention
 from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import ClassLoad, Load, notable
-from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, ViewId, WarningRow
+from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, UndeliveredRow, ViewId, WarningRow
 from .tree import TreeRow, build_tree
 from .usage import cluster_usage
 from .wording import clipped, counted
@@ -21,7 +21,7 @@ LIMITS = {
     **dict.fromkeys(("nodes", "classes"), 100),
     **dict.fromkeys(("actors", "tree"), 200),
     **dict.fromkeys(("queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
-    "dead_letters": 20,
+    **dict.fromkeys(("dead_letters", "undelivered"), 20),
     "attention": attention.SHOWN,
 }
 """The most entries in each list of an overview."""
@@ -107,6 +107,7 @@ class Overview(TypedDict):
     """Task functions and shared objects; see `cluster_usage`."""
     warnings: list[WarningRow]
     dead_letters: list[DeadLetterRow]
+    undelivered: list[UndeliveredRow]
     dead_total: int
     saves: int
     omitted: dict[str, int]
@@ -145,6 +146,7 @@ def build_overview(
         "locks": cluster_usage("locks", reports),
         "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor", "kind"),
         "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
+        "undelivered": [row for report in reports if "outbox" in report for row in report["outbox"]["undelivered"]],
         "dead_total": sum(report["dead_total"] for report in reports),
         "saves": sum(report["store"]["saves"] for report in reports),
         "omitted": {},

@@ -21,7 +21,7 @@ from .detail import describe
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
-from .shapes import ClassReport, DeadLetterRow, Report, StoreReport, WarningRow
+from .shapes import ClassReport, DeadLetterRow, OutboxReport, Report, StoreReport, WarningRow
 from .shared_result import SharedResult
 from .usage import node_usage
 from .wording import clipped
@@ -107,6 +107,7 @@ class Reporter:
             "actors_without_node": census.without_node,
             "dead_total": self._host.dead.total,
             "store": store,
+            "outbox": self._outbox(stats),
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),
@@ -155,6 +156,28 @@ class Reporter:
             "failing": clipped(failures.last)
             if is_failing and monotonic() - failures.at < STORE_FAILURE_SHOWN
             else None,
+        }
+
+    def _outbox(self, stats: Mapping[str, float]) -> OutboxReport:
+        waiting, put_aside = int(stats.get("messages_unsent", 0)), int(stats.get("messages_put_aside", 0))
+        rows = self._parts.store.post.troubles(LETTERS_LISTED) if waiting or put_aside else []
+        return {
+            "delivered": int(stats.get("messages_sent", 0)),
+            "waiting": waiting,
+            "put_aside": put_aside,
+            "undelivered": [
+                {
+                    "id": row["id"],
+                    "actor": clipped(row["actor"]),
+                    "target": clipped(row["target"]),
+                    "method": clipped(row["method"]),
+                    "error": clipped(row["error"]),
+                    "tries": row["tries"],
+                    "waiting": row["waiting"],
+                    "is_put_aside": row["is_put_aside"],
+                }
+                for row in rows
+            ],
         }
 
     def _warnings(self) -> list[WarningRow]:

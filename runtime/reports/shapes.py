@@ -167,6 +167,28 @@ class Usage(TypedDict):
     counts: dict[str, int]
 
 
+class UndeliveredRow(TypedDict):
+    """A sent message that is put aside, or that fails and holds up the `waiting` messages of its line."""
+
+    id: str
+    actor: str
+    target: str
+    method: str
+    error: str
+    tries: int
+    waiting: int
+    is_put_aside: bool
+
+
+class OutboxReport(TypedDict):
+    """The messages that a node's durable actors have sent with their state. `undelivered` lists some of them."""
+
+    delivered: int
+    waiting: int
+    put_aside: int
+    undelivered: list[UndeliveredRow]
+
+
 class Report(TypedDict):
     """Everything that one node says about itself."""
 
@@ -202,6 +224,7 @@ class Report(TypedDict):
     actors_without_node: int
     dead_total: int
     store: StoreReport
+    outbox: NotRequired[OutboxReport]
     classes: list[ClassReport]
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""

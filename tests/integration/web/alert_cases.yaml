@@ -191,3 +191,27 @@ tests:
             exp_annotations:
               summary: Over 5 % of the HTTP gateway's responses are server errors. Its log has the tracebacks.
       - {alertname: RingcastGatewayErrors, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_sent_messages{node="a", state="put_aside"}', values: 0x2 1x7 0x10}
+    alert_rule_test:
+      - {alertname: RingcastMessagesPutAside, eval_time: 2m, exp_alerts: []}
+      - alertname: RingcastMessagesPutAside
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a, state: put_aside}
+            exp_annotations:
+              summary: Node a has given up delivering sent messages. `ringcast state unsent` lists them.
+      - {alertname: RingcastMessagesPutAside, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_findings{node="a", rule="undelivered"}', values: 0x2 1x7 0x10}
+    alert_rule_test:
+      - {alertname: RingcastMessagesUndelivered, eval_time: 7m, exp_alerts: []}
+      - alertname: RingcastMessagesUndelivered
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a, rule: undelivered}
+            exp_annotations:
+              summary: Sent messages on node a do not reach their target. `ringcast state unsent` says why.
+      - {alertname: RingcastMessagesUndelivered, eval_time: 20m, exp_alerts: []}
