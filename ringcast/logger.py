@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import random
 import sys
 import time
 from collections.abc import Callable
@@ -164,6 +165,11 @@ def before_first(configure: Callable[[], None]) -> None:
 
 def load() -> None:
     """Import structlog and run any pending configuration."""
+    if "rich.style" not in sys.modules:  # structlog imports it, which draws from the application's generator
+        importlib.import_module("rich.color")  # the slow part, during which other threads may draw
+        state = random.getstate()
+        importlib.import_module("rich.style")
+        random.setstate(state)
     importlib.import_module("structlog")
     with _configuring:
         while _waiting:

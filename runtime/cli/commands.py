@@ -26,6 +26,7 @@ from .gateway import gateway
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .plan import plan
+from .queue import queue
 from .restart import restart
 from .secret import secret
 from .state import state
@@ -62,6 +63,7 @@ cli.add_command(why)
 cli.add_command(plan)
 cli.add_command(tree)
 cli.add_command(restart)
+cli.add_command(queue)
 
 
 @cli.command()

@@ -169,6 +169,8 @@ class SealedReplies(ClientSink):
 
     __slots__ = ("is_told", "packed", "peer", "request")
 
+    seals: Seals
+
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Wrap the sink that leads to the gateway.
 

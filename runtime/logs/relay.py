@@ -7,7 +7,7 @@ import logging
 import sys
 from collections.abc import Iterator, Mapping
 from io import StringIO
-from typing import Any
+from typing import Any, cast
 
 from .printable import on_one_line
 from .quoting import print_traceback
@@ -31,11 +31,7 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
     if not logger.isEnabledFor(level):
         return False
     values = dict(fields)
-    raised = values.pop("exc_info", method == "exception")
-    if isinstance(raised, BaseException):
-        raised = type(raised), raised, raised.__traceback__
-    elif not isinstance(raised, tuple):
-        raised = sys.exc_info() if raised and sys.exception() else None
+    raised = _exc_info(values.pop("exc_info", method == "exception"))
     subjects = ", ".join(f"{one}={on_one_line(str(values[one]))}" for one in _SUBJECTS if values.get(one))
     # Error trackers group records by the message without its arguments.
     text, args = (
@@ -51,6 +47,15 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         return False
     _report_to_sentry(record)
     return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
+
+
+def _exc_info(given: object) -> Any:
+    """Return the triple that a record needs, or None."""
+    if isinstance(given, tuple):
+        given = cast("tuple[object, ...]", given)[1]
+    elif not isinstance(given, BaseException) and given:
+        given = sys.exception()
+    return (type(given), given, given.__traceback__) if isinstance(given, BaseException) else None
 
 
 def _report_to_sentry(record: logging.LogRecord) -> None:

@@ -11,6 +11,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
+    {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
     {"what": "dissolve", "node": id}                          discard the view and start over
@@ -72,6 +73,11 @@ AUDITED: Final = {
     "unsent": "messages shown",
     "retry sent": "messages retried",
     "drop sent": "messages dropped",
+    "queues": None,
+    "failed items": "failed items shown",
+    "retry items": "items retried",
+    "drop items": "items dropped",
+    "clear queue": "queue cleared",
     "restart": "actor restarted",
     "restart outcome": None,
 }
@@ -210,6 +216,9 @@ class Control:
                 return await self._restarts.outcome(request["actor"])
             case "restart outcome":
                 return await self._restarts.outcome(request["actor"])
+            case "queues" | "failed items" | "retry items" | "drop items" | "clear queue":
+                answer = await self._reports.shared.operate(request)
+                record(queue=request.get("queue"), count=answer.get("count"))
             case "unsent" | "retry sent" | "drop sent":
                 answer = await self._reports.store.post.answer(request["what"], request.get("ids"))
                 record(ids=" ".join(answer.get("ids", ())) or None)

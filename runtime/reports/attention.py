@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypedDict
 
@@ -125,7 +126,7 @@ def of_node(member: MemberRow, report: Report) -> Iterator[Attention]:
         yield from _of_outbox(node, report["outbox"])
     for queue in report["usage"].get("queues", ()):
         if failed := queue["counts"].get("failed"):
-            detail = "No tries are left. The queue's failed() lists the errors; then call retry or drop."
+            detail = f"`ringcast queue failed {shlex.quote(queue['name'])}` lists the errors. Then retry or drop them."
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
 
 

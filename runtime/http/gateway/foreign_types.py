@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, partial
 from typing import Any, NamedTuple, cast, get_type_hints
 
@@ -46,9 +46,11 @@ def _of_registration(registration: Registration) -> ForeignType:
     dump, dumped = registration.dump, TypeAdapter[Any](Any)
     with contextlib.suppress(TypeError, NameError, PydanticUserError):
         dumped = TypeAdapter[Any](dump if isinstance(dump, type) else get_type_hints(dump).get("return", Any))
-    return ForeignType(
-        lambda text: registration.load(dumped.validate_json(text)), dump, lambda: _self_contained(dumped.json_schema())
-    )
+
+    def load(text: bytes) -> Any:
+        return registration.load(dumped.validate_json(text))
+
+    return ForeignType(load, dump, lambda: _self_contained(dumped.json_schema()))
 
 
 def _self_contained(schema: dict[str, Any]) -> dict[str, Any]:
@@ -57,7 +59,7 @@ def _self_contained(schema: dict[str, Any]) -> dict[str, Any]:
 
     def inlined(part: Any, around: tuple[str, ...]) -> Any:
         if isinstance(part, list):
-            return [inlined(one, around) for one in cast("list[Any]", part)]
+            return [inlined(one, around) for one in cast("Iterable[object]", part)]
         if not isinstance(part, dict):
             return part
         fields = cast("dict[str, Any]", part)

@@ -207,7 +207,7 @@ def _base64(data: bytes | bytearray) -> str:
 
 def _writable(value: Any) -> Any:
     """Replace the bytes and the foreign types in a value that has no hint."""
-    cls = cast("type[Any]", type(value))
+    cls: Any = value.__class__
     if cls in _SCALARS or hasattr(cls, "__pydantic_serializer__"):
         return value
     if issubclass(cls, bytes | bytearray):

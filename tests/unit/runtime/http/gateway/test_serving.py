@@ -52,7 +52,7 @@ class Ledger(DurableActor[list[int]], expose=True):
 
 
 def functions(record: logging.LogRecord) -> list[str]:
-    assert record.exc_info is not None
+    assert record.exc_info
     return [frame.name for frame in traceback.extract_tb(record.exc_info[2])]
 
 

@@ -64,7 +64,7 @@ Wide: Any = create_model("Wide", __module__=__name__, **dict[str, Any]({f"f{n}":
 
 
 class Sheet(BaseModel):
-    rows: list[Wide]
+    rows: list[Wide]  # pyright: ignore[reportInvalidTypeForm]
 
 
 class Money:
