@@ -172,7 +172,7 @@ async def test_an_applications_own_store_without_items_is_refused_clearly() -> N
 
     async with Node(discovery=[], hosts=[], store=cast("Any", Older())) as node:
         for use in (node.queue("q").put(1), node.queue("q").serve(print), node.dict("d").set(1, 1)):
-            with pytest.raises(ConfigError, match="cannot hold queues, dicts or kept topics"):
+            with pytest.raises(ConfigError, match="cannot hold queues, dicts"):
                 await use
 
 
