@@ -273,7 +273,7 @@ class Subscriptions:
         if not isinstance(topic, Topic):
             raise TypeError(f"{what} takes the result of self.context.topic(…), not {topic!r:.100}")
         if isinstance(cell, DurableCell):
-            cell._open(f"{what}()")
+            cell.require_transaction(f"context.{what}()")
         if method is None and what == "unsubscribe":
             return None
         message = own_message(cell.kind.actor, cell.actor, method)
