@@ -18,7 +18,7 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
-from functools import partial
+from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overload
 
@@ -26,7 +26,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, 
 
 from ...actors.keys import ActorKey
 from ...actors.props import ActorT
-from ...actors.queues import QueueAccess
+from ...actors.queues import QueueWriterAccess
 from ...actors.ref import ActorRef
 from ...actors.topics import TopicAccess
 from ...actors.turn import current_turn
@@ -40,6 +40,9 @@ F = TypeVar("F", bound=Callable[..., object])
 P = ParamSpec("P")
 R = TypeVar("R")
 
+HANDLES_KEPT = 256
+"""The queues and topics whose handles are reused. A view may open its queue anew for each request."""
+
 _BLOCKED_LOOP = (
     "This call blocked a running event loop. A node in that loop cannot answer meanwhile: in async code use "
     "`await ref.method(…)` with a Node or Client, or `await asyncio.to_thread(client.call, …)`."
@@ -49,7 +52,7 @@ _inherited: list[_Session] = []
 """The parent's sessions in a forked child. They are kept, because collecting them would run their tasks' cleanup."""
 
 
-class BlockingClient(TopicAccess, QueueAccess):
+class BlockingClient(TopicAccess, QueueWriterAccess):
     """Calls a cluster's actors and waits for their replies, without asyncio. Get one from `connect`.
 
     All threads may use it at once, and share one connection. A forked child makes its own at its first call. The
@@ -66,6 +69,7 @@ class BlockingClient(TopicAccess, QueueAccess):
         )
         self._recipes: weakref.WeakKeyDictionary[object, Callable[[Client], object]] = weakref.WeakKeyDictionary()
         """For each handle of a shared object, the function that opens it on another client."""
+        self._handle = lru_cache(HANDLES_KEPT)(self._new_handle)
         self._lock = threading.Lock()
         self._session: _Session | None = None
         self._is_closed = False
@@ -161,6 +165,9 @@ class BlockingClient(TopicAccess, QueueAccess):
         return f"<BlockingClient {self._model.name}, {state}>"
 
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        return self._handle(what, *args, **options)
+
+    def _new_handle(self, what: str, /, *args: Any, **options: Any) -> Any:
         handle = self._model._open(what, *args, **options)
         self._recipes[handle] = lambda client: client._open(what, *args, **options)
         return handle

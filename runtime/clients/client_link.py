@@ -95,6 +95,7 @@ class ClientLink(Link):
         self._deferred_close: str | None = None
         """The reason for a close that is deferred until the queued frames are written."""
         self._has_left = False
+        self._held_since = 0.0
         self.renewal_token = secrets.token_hex(16)
         """A secret with which the client proves, on a later connection, that it owns this one."""
 
@@ -103,6 +104,12 @@ class ClientLink(Link):
         super().up(connection, codec, max_message)
         connection.unpacker = connection.small_unpacker = unpacker(wire.MAX_BATCH)
         connection.short_unpacker = None
+
+    @property
+    def stall_seconds(self) -> float:
+        """Seconds the client may pause in the middle of a frame. Its frames that wait here are not its pause."""
+        waited = monotonic() - self._held_since if self._pending else 0.0
+        return max(super().stall_seconds, waited + self.gateway.config.half_frame_timeout)
 
     def _make_frame_filter(self) -> FrameFilter | None:
         return None
@@ -280,7 +287,7 @@ class ClientLink(Link):
         """Pause reading until all queued frames are processed and the write buffer has drained."""
         connection = self.connection
         if not self._is_held and connection is not None and connection.transport is not None:
-            self._is_held = True
+            self._is_held, self._held_since = True, monotonic()
             connection.transport.pause_reading()
             if not self._pending and self._weighing is None:
                 self._resume()

@@ -24,6 +24,7 @@ from ringcast.clock import monotonic, unix_time
 from ringcast.errors import HandshakeRefused
 from ringcast.logger import get_logger
 
+from ...discovery.transport.sockets import fail_fast
 from ...security.audit import audit, audit_refusal
 from ...security.channels import CLIENTS
 from ...security.identity import Identity
@@ -112,7 +113,7 @@ class Gateway:
             self.log.warning("refused a client: clients cannot be authenticated with tls=False")
             sock.close()
             return
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        fail_fast(sock)
         config = self.config
         connection = Connection(
             self._opened, self._greeted, self._ended, config.bulk_window_bytes, PeerLimits.for_clients(config)

@@ -30,6 +30,7 @@ from ...actors.ref import display
 from ...discovery.address import split_address
 from ...discovery.sources.source import Announcement, Source
 from ...discovery.transport.preamble import preamble
+from ...discovery.transport.sockets import fail_fast
 from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ...security.tunnel import Tunnel
@@ -368,6 +369,7 @@ class Uplink:
         try:
             async with asyncio.timeout(HANDSHAKE):
                 raw, _ = await loop.create_connection(lambda: protocol, host, port)
+                fail_fast(raw.get_extra_info("socket"))  # `Liveness` relaxes this where a busy peer can be recognised
                 await answer
         except TimeoutError:
             raise Unreachable(f"the node has not answered within {HANDSHAKE} s", certainty=NOT_SENT) from None

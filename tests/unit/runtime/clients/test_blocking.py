@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -33,6 +34,8 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.clients.blocking import BlockingClient, connect
+from ringcast.security.credential import issue
+from ringcast.security.secret import Secret, find_secret
 from tests.unit.runtime.places import new_cluster
 
 ROOT = Path(__file__).parents[4]
@@ -198,6 +201,28 @@ async def test_a_call_that_blocks_the_loop_of_its_node_says_so() -> None:
             with pytest.raises(Unreachable) as caught:
                 shop.call(shop.ref(Cart, "ann").add, "tea")
             assert "asyncio.to_thread" in caught.value.__notes__[-1]
+
+
+async def test_queues_and_topics_that_are_exposed_and_allowed() -> None:
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:") as node:
+        secret, allow = Secret.parse(find_secret(None)[0], "it"), ["mails.put", "closed.put", "news.publish"]
+        credential = issue(secret, node.cluster, "client", "web", now=time.time(), ttl=600, allow=allow)
+        mails, news = node.queue("mails", Mail, expose=True), node.topic("news", str, expose=True)
+        queues = [node.queue("closed", Mail), node.queue("forbidden", Mail, expose=True)]
+
+        def view() -> None:
+            with connect(node.address, credential=credential) as shop:
+                shop.call(shop.queue("mails", Mail).put, Mail("ann"))
+                shop.call(shop.topic("news", str).publish, "sent")
+                for queue in queues:
+                    with pytest.raises(NotAllowed):
+                        shop.call(shop.queue(queue.name, Mail).put, Mail("eve"))
+
+        async with news.subscribe() as inbox:
+            await asyncio.to_thread(view)
+            assert await anext(inbox) == "sent"
+        async with mails.take() as mail:
+            assert mail == Mail("ann")
 
 
 def test_64_workers_with_one_credential_are_admitted(node: Node) -> None:

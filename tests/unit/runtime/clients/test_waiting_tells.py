@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack
+import contextlib
 from typing import ClassVar
 
 import pytest
 
-from ringcast import Actor, Client, Node, NodeConfig, tell
+from ringcast import Actor, Client, Node, NodeConfig, Unreachable, tell
+from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import eventually, new_cluster
 
 
@@ -37,7 +38,7 @@ async def test_tells_beyond_a_limit_wait_and_so_does_the_ask_behind_them(config:
         await client.ref(Sluice, key).ping()
         assert client.dead_letters.total == 0
 
-    async with Node(cluster=new_cluster(), discovery=[], config=config) as node, AsyncExitStack() as stack:
+    async with Node(cluster=new_cluster(), discovery=[], config=config) as node, contextlib.AsyncExitStack() as stack:
         senders = [await stack.enter_async_context(Client(node.address, cluster=node.cluster)) for _ in range(clients)]
         sending = asyncio.gather(*(send(client, key) for key, client in enumerate(senders)))
         await eventually(lambda: node.stats()["client_calls_pending"] >= 50)
@@ -55,3 +56,36 @@ async def test_closing_does_not_lose_the_tells_that_the_node_has_not_read() -> N
                 await tell(client.ref(Sluice, number % 10).take, number)
             asyncio.get_running_loop().call_later(0.05, Sluice.opened.set)
         await eventually(lambda: len(Sluice.passed) == 3000, 20)
+
+
+class Slow(Actor, expose=True):
+    count = 0
+
+    async def work(self, seconds: float, ballast: bytes = b"") -> int:
+        await asyncio.sleep(seconds)
+        self.count += 1
+        return self.count
+
+
+@simulated(tls=True)
+async def test_a_long_wait_in_the_middle_of_a_frame_is_not_blamed_on_the_client() -> None:
+    async def send(client: Client) -> int:
+        slow = client.ref(Slow, 1)
+        await tell(slow.work, 3)
+        for _ in range(30):
+            await tell(slow.work, 0, bytes(7000))
+        return await slow.work(0)
+
+    async with cluster(1, config=NodeConfig(client_calls=2, half_frame_timeout=0.5)) as c:
+        assert await (await c.client()).run(send) == 32
+
+
+@simulated(tls=True)
+async def test_a_client_moves_on_when_the_machine_of_its_node_loses_power() -> None:
+    async with cluster(3) as c:
+        web = await c.client(ask_timeout=60)
+        await c.power_off(next(node for node in c.nodes if node.id == web.client.node))
+        await c.settled()
+        with contextlib.suppress(Unreachable):  # the first call may be the one that finds out
+            await web.ref(Slow, 1).work(0)
+        assert await web.ref(Slow, 2).work(0) == 1
