@@ -35,6 +35,7 @@ from .messages.fields import LABELS_MAX
 from .options import Callbacks, Setup
 from .partitions.handoff import Open, Shares
 from .partitions.table import Share
+from .partitions.versions import HOSTING
 from .profile import Profile
 from .sources.source import Source
 from .storage.archive import Archive
@@ -223,12 +224,20 @@ class Membership:
         hosts: frozenset[str] | None = None,
         labels: Mapping[str, str] | None = None,
         store: str | None = None,
+        describe: Callable[[frozenset[str], int], Mapping[str, str]] | None = None,
     ) -> None:
-        """Update this node's member record. The change appears in a later view. Thread-safe."""
+        """Update this node's member record. The change appears in a later view. Thread-safe.
+
+        `describe` returns the features that go with `hosts`, given the number of labels that are free for them.
+        """
+        others = {name: value for name, value in self.me.features.items() if not name.startswith(HOSTING)}
+        room = LABELS_MAX - len(self.me.labels if labels is None else labels) - len(others)
+        features = None if describe is None or hosts is None else {**others, **describe(hosts, room)}
 
         def change(member: Member) -> Member:
             return replace(
                 member,
+                features=member.features if features is None else features,
                 hosts=member.hosts if hosts is None else hosts,
                 labels=member.labels if labels is None else dict(labels),
                 store=member.store if store is None else store,

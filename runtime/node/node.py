@@ -45,6 +45,7 @@ from ...security.audit import check_audit_log
 from ...security.channels import CLIENTS, CONTROL, LINKS
 from ...security.material import Certificates
 from ...security.secret import Where
+from ..activation.kinds import hosting_features
 from ..config import NodeConfig
 from ..durable.early_release import release_idle
 from ..flow.dead_letters import DeadLetters
@@ -292,7 +293,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._parts.bind(self._loop)
         self._first_view = self._loop.create_future()
         classes = self._hosted()
-        self._membership.update(hosts=classes)
+        self._membership.update(hosts=classes, describe=hosting_features)
         self._joining = joining = asyncio.ensure_future(self._join(classes, self._first_view))
         try:
             await joining
@@ -811,7 +812,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
     def _update_hosts(self) -> None:
         names = self._hosted()
         if self._state == "running" and names != self._membership.me.hosts:
-            self._membership.update(hosts=names)
+            self._membership.update(hosts=names, describe=hosting_features)
             self._parts.store.look(names)
 
     def _require_own(self, what: str) -> None:
