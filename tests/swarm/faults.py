@@ -82,9 +82,10 @@ class Faults:
 
     def _round(self, kinds: list[str], rng: Random) -> list[Coroutine[Any, Any, None]]:
         c = self._c
-        staying, down = len(c.running), [node for node in c.nodes if not node.is_running]
+        voters = [node for node in c.running if node not in record.callers]
+        staying, down = len(voters), [node for node in c.nodes if not node.is_running]
         faults: list[Coroutine[Any, Any, None]] = []
-        for node in rng.sample(c.running, 2 if TOGETHER in record.on else 1):
+        for node in rng.sample(voters, 2 if TOGETHER in record.on else 1):
             kind, delay = rng.choice(kinds), rng.choice([0, 0.01, 0.3, 1.5]) if faults else 0
             ends_it = kind in ("leave", "kill", "power")
             if kind == "join" or (ends_it and staying <= FEWEST):

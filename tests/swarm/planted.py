@@ -20,6 +20,7 @@ from ringcast import (
     NOT_SENT,
     ActorStopped,
     CallTimeout,
+    ConfigError,
     Context,
     LockLost,
     Node,
@@ -30,8 +31,8 @@ from ringcast import (
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.testing import Cluster
 
-from .record import record
-from .workload import actors, calls, supervision, survey
+from .record import Name, record
+from .workload import actors, calls, long_work, supervision, survey
 
 Patch = pytest.MonkeyPatch
 Method = Callable[..., Any]
@@ -277,6 +278,58 @@ async def nothing(*args: Any, **options: Any) -> None:
 bug("tell-after-save-lost", "asks durable outbox", around(actors, "tell"))(nothing)
 bug("reminder-count", "asks durable reminders", around(Context, "remind"))(nothing)
 bug("reminder-stopped", "asks durable reminders", around(Context, "remind"))(nothing)
+
+
+SENDS = around(Context, "send")
+
+bug("sent-lost", "transfers", SENDS)(nothing)
+
+
+@bug("money", "transfers crashes", SENDS)
+async def message_is_not_part_of_the_transaction(real: Method, context: Context, method: Method, *args: Any) -> None:
+    detach(method(*args))
+
+
+@bug("sent-too-often", "transfers", SENDS)
+async def message_is_delivered_twice(real: Method, *args: Any) -> None:
+    await real(*args)
+    await real(*args)
+
+
+@bug("sent-order", "transfers", SENDS)
+async def messages_race(real: Method, context: Context, method: Method, *args: Any) -> None:
+    detach(later(record.random(args).random(), lambda: method(*args)))
+
+
+@bug("message-id", "transfers", SENDS)
+async def message_is_a_plain_ask(real: Method, context: Context, method: Method, *args: Any) -> None:
+    detach(method(*args))
+
+
+@bug("collection", "collections", in_store)
+async def items_are_not_deleted(real: Method, store: MemoryStore, write: Write) -> Any:
+    return await real(store, write._replace(items=[item for item in write.items if item[1] is not None]))
+
+
+# ---- activations ---------------------------------------------------------------------------------------------
+
+
+@bug("two-activations", "asks", around(calls, "ref_of"))
+def each_node_has_its_own_activation(real: Method, node: Node, name: Name) -> Any:
+    return real(node, name._replace(key=f"{name.key} of {node.id}"))
+
+
+@bug("work-cut-short", "long", around(long_work.Renderer, "_labour"))
+async def work_gets_two_seconds(real: Method, *args: Any) -> None:
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(real(*args), 2)
+
+
+@bug("dependency", "provided", around(Node, "leave"))
+async def providers_close_before_the_actors(real: Method, node: Node) -> None:
+    with contextlib.suppress(LookupError, ConfigError):
+        node.provided(actors.Tool).is_open = False
+    await real(node)
 
 
 # ---- supervision ---------------------------------------------------------------------------------------------

@@ -20,6 +20,8 @@ from .switches import HARSH
 
 How = Literal["ask", "tell", "read", "stream"]
 Outcome = Literal["ok", "cancelled"] | BaseException | None
+Contents = tuple[list[int], list[int], int, list[tuple[int, int]], int]
+"""A list's items, its last two and their number; a dict's items and their number."""
 
 
 class Name(NamedTuple):
@@ -45,6 +47,7 @@ class Life:
     readers: int = 0
     beat: float = 0.0
     """When its timer last fired."""
+    dependency_fault: str = ""
 
     def __repr__(self) -> str:
         return f"<on {self.process} from {self.born:.4f} to {self.stopped and round(self.stopped, 4)}>"
@@ -177,6 +180,54 @@ class Hold(Operation):
     left: float | None = None
 
 
+@dataclass(eq=False, kw_only=True)
+class Transfer(Operation):
+    """Money that one account sends to another."""
+
+    source: int
+    target: int
+    cents: int
+    seconds: float
+    fails: bool
+    """Whether the sending turn raises."""
+    refusals: int
+    """How often the deposit is still to raise."""
+    copy_to: str
+    """What else gets a message in the sending turn: "actor", "queue", "topic", or nothing."""
+    deposited: float | None = None
+    """When the last deposit ended. It may not have been saved."""
+    message_ids: list[str | None] = field(default_factory=list[str | None])
+
+
+class Statement(NamedTuple):
+    cents: int
+    sent: list[int]
+    received: list[int]
+
+
+@dataclass(eq=False, kw_only=True)
+class Edit(Operation):
+    """Changes of an archive's collections, or a read if there are no steps."""
+
+    key: int
+    steps: list[str]
+    expected: Contents | None = None
+    found: Contents | None = None
+
+
+@dataclass(eq=False, kw_only=True)
+class LongWork(Operation):
+    """A call that runs for seconds, within its handler's timeout."""
+
+    key: int
+    seconds: float
+    is_stream: bool
+    life: Life | None = None
+    began: float | None = None
+    stopped: float | None = None
+    is_complete: bool = False
+
+
 class Fault(NamedTuple):
     at: float
     kind: str
@@ -195,6 +246,9 @@ class Survey:
     books: dict[Name, tuple[list[int], list[int]]] = field(default_factory=dict[Name, tuple[list[int], list[int]]])
     waiting: int = 0
     lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
+    statements: dict[int, Statement] = field(default_factory=dict[int, Statement])
+    copies: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
+    """The ids of the transfers in the queue and in the topic."""
     at: float = 0.0
     """When the survey began."""
 
@@ -212,6 +266,7 @@ class Record:
         self.began = self.last_work = 0.0
         self.targets: list[Name] = []
         self.hows: list[How] = []
+        self.callers: list[ClusterNode] = []
 
         self.faults: list[Fault] = []
         self.views: list[float] = []
@@ -238,6 +293,10 @@ class Record:
         self.updates: list[Update] = []
         self.lookups: list[Lookup] = []
         self.holds: list[Hold] = []
+
+        self.transfers: dict[int, Transfer] = {}
+        self.edits: list[Edit] = []
+        self.long_work: dict[int, LongWork] = {}
 
     @property
     def now(self) -> float:

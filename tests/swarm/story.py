@@ -13,7 +13,7 @@ from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
 from .record import record
-from .workload import actors, calls, supervision
+from .workload import accounts, actors, calls, long_work, supervision
 from .workload.load import start_load
 from .workload.operations import TIMEOUT
 from .workload.survey import survey
@@ -23,6 +23,7 @@ LOAD = 12.0
 
 REST_MAX = 90.0
 LIMIT = 600.0
+HOSTS = [module.__name__ for module in (accounts, actors, calls, long_work)]
 
 Verdict = dict[str, list[str]]
 """The evidence of each kind of violation."""
@@ -37,8 +38,9 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             verdict.setdefault(violation.kind, []).append(str(violation.evidence))
 
     async def story() -> None:
-        async with cluster(first_size(), config=_config(), hosts=[actors.__name__, calls.__name__]) as c:
+        async with cluster(0, config=_config(), hosts=HOSTS, provide=_providers()) as c:
             record.cluster = c
+            await _start(c)
             await _load(c, seconds)
             await _rest(c)
             await survey(c)
@@ -54,14 +56,27 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
     return verdict
 
 
-def _config() -> NodeConfig:
+def _providers() -> dict[Any, Any]:
+    return {actors.Tool: actors.open_tool} if "provided" in record.on else {}
+
+
+async def _start(c: Cluster) -> None:
+    for _ in range(first_size() - 1):
+        await c.add()
+    await c.add(provide={})
+    if "callers" in record.on:
+        record.callers.append(await c.add(hosts=[], config=_config(task_slots=0)))
+    await c.settled()
+
+
+def _config(**options: Any) -> NodeConfig:
     few = 65_536
     limits = {
         "link_in_flight_bytes": few,
         "client_in_flight_bytes": few,
         "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
     }
-    options: dict[str, Any] = limits if "limits" in record.on else {}
+    options |= limits if "limits" in record.on else {}
     return NodeConfig(ask_timeout=TIMEOUT, dead_letters=100_000, root=actors.TIRELESS, **options)
 
 
@@ -95,7 +110,8 @@ async def _wake_targets(node: Node) -> None:
 
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
-    end, quiet = c.now + REST_MAX, 11.0 if {"reminders", "durable"} <= record.on else 5.0
+    has_due_rows = {"reminders", "durable"} <= record.on or "transfers" in record.on
+    end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 
     def is_busy() -> bool:
         is_waiting = any(count and process not in record.gone for (process, _), count in record.unfinished.items())

@@ -40,6 +40,11 @@ FEATURES = {
     "topics": 0.3,
     "dicts": 0.3,
     "locks": 0.3,
+    "transfers": 0.35,  # context.send
+    "collections": 0.3,  # stored_list and stored_dict
+    "provided": 0.3,  # one node lacks a dependency
+    "callers": 0.2,  # one node hosts nothing, and does not vote
+    "long": 0.35,  # work with a timeout of its own
 }
 """The probability of each feature."""
 

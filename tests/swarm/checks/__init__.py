@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from . import calls, cluster, shared, supervision
+from . import accounts, activations, calls, cluster, shared, supervision
 from .promises import Violation
 
 
 def at_rest() -> Iterator[Violation]:
     """Check the record after the survey, while the nodes still run."""
-    for check in (*calls.CHECKS, *supervision.CHECKS, *shared.CHECKS, cluster.rest):
-        yield from check()
+    for part in (calls, accounts, activations, supervision, shared):
+        for check in part.CHECKS:
+            yield from check()
+    yield from cluster.rest()
 
 
 def after_leaving() -> Iterator[Violation]:
     """Check for errors, which the last leave of the nodes may add to."""
-    return cluster.errors()
+    yield from activations.dependencies()
+    yield from cluster.errors()

@@ -32,6 +32,16 @@ PROMISES = {
     "reminder-count": "The turn of a saved reminder is saved exactly once.",
     "reminder-stopped": "A repeating reminder goes on after every fault.",
     "store-fence": "Only the latest activation saves, and no write is applied twice.",
+    "collection": "Stored collections commit and roll back with the state, and a turn reads its own writes.",
+    "sent-lost": "A sent message takes effect, without anybody calling its sender again.",
+    "sent-too-often": "A sent message takes effect once, and not at all if its turn was not saved.",
+    "sent-order": "Sent messages take effect in order, from one sender to one target.",
+    "message-id": "A sent message has an id of its own, which is the same in each delivery.",
+    "money": "Transfers neither make nor destroy money.",
+    # activations
+    "two-activations": "One activation of an actor acts at a time.",
+    "work-cut-short": "A join or a leave does not cut work short that is within its handler's timeout.",
+    "dependency": "An actor runs where its dependencies are provided, and only while they are open.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
     "watcher-not-told": "A watcher learns that the actor has ended.",

@@ -6,6 +6,7 @@ import asyncio
 import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,6 +25,7 @@ from ringcast import (
     Supervisor,
     handler,
     props,
+    provided,
     tell,
 )
 
@@ -148,6 +150,36 @@ class Tiny(Plain, mailbox=2): ...
 class Sleepy(Plain, idle_after=0.2, mailbox=20): ...
 
 
+@dataclass
+class Tool:
+    """What a node provides."""
+
+    process: str
+    is_open: bool = True
+
+
+@asynccontextmanager
+async def open_tool() -> AsyncIterator[Tool]:
+    yield (tool := Tool(record.here()))
+    tool.is_open = False
+
+
+class Needy(Plain):
+    tool = provided(Tool)
+
+    async def on_start(self) -> None:
+        await super().on_start()
+        self._use_tool("on_start")
+
+    async def on_stop(self, reason: str) -> None:
+        await super().on_stop(reason)
+        self._use_tool("on_stop")
+
+    def _use_tool(self, when: str) -> None:
+        if self.tool != Tool(self._life.process):
+            self._life.dependency_fault = f"{when} got {self.tool}"
+
+
 class Watched(Plain): ...
 
 
@@ -238,5 +270,5 @@ LEAVES = ("top0", "all0", "all1", "rest0", "rest1")
 
 KEYED: dict[str, type[Plain | Saved]] = {
     cls.__name__: cls
-    for cls in (Plain, Tiny, Sleepy, Watched, Watcher, Saved, SavedTiny, SavedSleepy, SavedWatched, SavedWatcher)
+    for cls in (Plain, Tiny, Sleepy, Needy, Watched, Watcher, Saved, SavedTiny, SavedSleepy, SavedWatched, SavedWatcher)
 }

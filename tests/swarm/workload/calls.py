@@ -31,6 +31,7 @@ def choose_targets() -> None:
     on = record.on
     kinds = ["Plain", *["Tiny"] * ("tiny" in on), *["Sleepy"] * ("idle" in on)]
     kinds += [f"Saved{kind.removeprefix('Plain')}" for kind in kinds if "durable" in on]
+    kinds += ["Needy"] * ("provided" in on)
     record.targets = [Name(kind, key) for kind in kinds for key in range(2)]
     record.targets += [Name("Child", name) for name in LEAVES if "trees" in on]
     hows: list[How] = ["ask", "ask", "tell", "tell", "read", "stream"]

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import calls, shared, supervision
+from . import accounts, calls, long_work, shared, supervision
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -27,6 +27,9 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("queues", shared.put, 1.0),
     ("dicts", shared.use_dict, 3.0),
     ("locks", shared.hold, 1.5),
+    ("transfers", accounts.transfer, 1.2),
+    ("collections", accounts.edit, 2.0),
+    ("long", long_work.long_work, 0.4),
 ]
 """The switch of each activity, and how often a process starts it in a second."""
 

@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import shared
+from . import accounts, shared
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -22,6 +22,8 @@ GAUGES = (
     "client_calls_pending",
     "partitions_draining",
     "partitions_opening",
+    "actors_lingering",
+    "messages_unsent",
 )
 """Counters of `Node.stats` that return to 0 in a cluster at rest."""
 
@@ -74,6 +76,18 @@ async def _probe(origin: Node | Client) -> None:
                 await ref.ping()
 
 
+async def _read_copies(node: Node) -> None:
+    copies, receipts = record.survey.copies, accounts.receipts(node)
+    for _ in range(await receipts.waiting()):
+        async with receipts.take() as id:
+            copies["queue"].append(id)
+    async with accounts.journal(node).subscribe(cursor="survey") as inbox:
+        with contextlib.suppress(TimeoutError):
+            while True:
+                async with asyncio.timeout(1):
+                    copies["topic"].append(await anext(inbox))
+
+
 async def _read(node: Node) -> None:
     """Read what is stored, and enter every lock."""
     found = record.survey
@@ -89,6 +103,10 @@ async def _read(node: Node) -> None:
     if "dicts" in record.on:
         with _asking("the dict"):
             found.lists = {key: await shared.lists(node).get(key) or [] for key in shared.LISTS}
+    if "transfers" in record.on:
+        with _asking("the accounts"):
+            await _read_copies(node)
+            found.statements = {key: await accounts.read_statement(node, key) for key in accounts.ACCOUNTS}
     for name, places in shared.LOCKS.items() if "locks" in record.on else ():
         with _asking(name):
             async with contextlib.AsyncExitStack() as stack:

@@ -1,0 +1,51 @@
+"""Checks of activations: one for each key, with their dependencies, and for as long as their work needs."""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Iterator
+
+from ..record import Life, Name, Run, record
+from ..workload.long_work import LIMIT
+from .promises import Violation
+
+
+def one_at_a_time() -> Iterator[Violation]:
+    runs: defaultdict[Name, list[Run]] = defaultdict(list)
+    for call in record.calls.values():
+        runs[call.target] += call.runs
+    for name, of_actor in runs.items():
+        for earlier, later in itertools.pairwise(sorted(of_actor, key=lambda run: run.step)):
+            if later.life.born < earlier.life.born:
+                yield Violation("two-activations", f"{name}: {later} after {earlier}")
+    lives: defaultdict[Name, list[Life]] = defaultdict(list)
+    for life in record.lives:
+        lives[life.name].append(life)
+    for work in record.long_work.values():
+        if work.life is None or work.stopped is None or record.was_harsh:  # work runs on in a node without a lease
+            continue
+        for life in lives[work.life.name]:
+            if work.life.born < life.born < work.stopped:
+                yield Violation("two-activations:long-work", f"{life} beside {work}")
+
+
+def long_work() -> Iterator[Violation]:
+    if record.was_harsh:
+        return
+    for work in record.long_work.values():
+        # A stream ends with its reader's node or connection.
+        may_end = work.is_stream and (work.process in record.leaving or record.had("reset"))
+        if work.began is not None and not may_end and work.began + work.seconds < work.sent + 0.9 * LIMIT:
+            is_answered = work.is_ok or work.process in record.leaving or record.had("reset")
+            if not work.is_complete or not is_answered:
+                yield Violation(f"work-cut-short:{'stream' if work.is_stream else 'turn'}", work)
+
+
+def dependencies() -> Iterator[Violation]:
+    for life in record.lives:
+        if life.dependency_fault:
+            yield Violation("dependency", f"{life.name} {life}: {life.dependency_fault}")
+
+
+CHECKS = (one_at_a_time, long_work)
