@@ -10,6 +10,7 @@ notifies it of later ones.
 from __future__ import annotations
 
 import inspect
+import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field, replace
@@ -19,8 +20,7 @@ from ringcast.errors import CodecError
 from ringcast.values import dataclass
 
 from .messages import HOOKS, HandlerOptions, Message
-from .methods import method_of, refusal
-from .moves import Reach, reach_of
+from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
 from .signatures import signature
@@ -61,6 +61,8 @@ class ClassKeywords(TypedDict, total=False):
 _defined: weakref.WeakSet[type[Actor]] = weakref.WeakSet()
 _named: dict[str, weakref.WeakSet[type[Actor]]] = {}
 """The classes that have a ``name=`` keyword, by that name."""
+_declared: weakref.WeakKeyDictionary[type, dict[str, tuple[bool, HandlerOptions]]] = weakref.WeakKeyDictionary()
+"""Whether each handler in a class's body streams, and its options, in case a test replaces it before its first use."""
 _listeners: list[Callable[[], None]] = []
 
 
@@ -179,9 +181,14 @@ def _check_body(cls: type[Actor]) -> None:
         if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value) and not _is_subscribed(cls, name):
             raise TypeError(f"{where} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
         if (reason := refusal(name, value)) is not None:
-            raise TypeError(f"{where} {reason}")
-        if name in HOOKS and (hook := method_of(name, value)) is not None:
-            _check_hook(where, name, hook.function)
+            if not is_sync_descriptor(value):
+                raise TypeError(f"{where} {reason}")
+            what = f"{where} is no message, so only the actor itself can call it: make it private (`_{name}`)"
+            warnings.warn(what, DeprecationWarning, stacklevel=3)
+        elif (method := method_of(name, value)) is not None:
+            _declared.setdefault(cls, {})[name] = method.streams, method.options
+            if name in HOOKS:
+                _check_hook(where, name, method.function)
 
 
 def _is_subscribed(cls: type[Actor], name: str) -> bool:
@@ -262,16 +269,16 @@ def _read(cls: type[Actor]) -> ActorType:
             messages.pop(attribute, None)
             if attribute.startswith("_") or attribute in HOOKS:
                 continue
-            if (method := method_of(attribute, value)) is not None:
-                if method.streams and cls.__is_durable__ and not method.options.read_only:
+            if (method := _handler_of(base, attribute, value)) is not None:
+                handles = method.options
+                is_saved = cls.__is_durable__ and not handles.background
+                if method.streams and is_saved and not handles.read_only:
                     continue  # a static generator: as a message it would hold a transaction open
-                is_exposed = method.options.expose
+                is_exposed = handles.expose
                 if is_exposed is None:  # a static helper is easily overlooked, so it has to be exposed by itself
                     is_exposed = class_exposes and not method.is_static
-                is_saved = cls.__is_durable__
-                reach = Reach.ANYTHING if is_saved else reach_of(method.function, cls)
                 messages[attribute] = Message(
-                    name, attribute, method.function, method.streams, method.options, is_exposed, is_saved, reach
+                    name, attribute, method.function, method.streams, handles, is_exposed, is_saved, value
                 )
     required: tuple[str, ...] = ()
     if cls.__init__ is not object.__init__:
@@ -283,6 +290,14 @@ def _read(cls: type[Actor]) -> ActorType:
         )
     failures: tuple[type[BaseException], ...] = (Fatal, *options.restart_on)
     return ActorType(cls, name, messages, options, required, by_value, can_travel, failures)
+
+
+def _handler_of(cls: type, name: str, value: Any) -> Method | None:
+    """Return the handler that a class attribute provides. A mock keeps the options of the handler that it replaces."""
+    method, declared = method_of(name, value), _declared.get(cls, {}).get(name)
+    if declared is not None and callable(value) and (method is None or hasattr(value, "mock_calls")):
+        return Method(stand_in(value, streams=declared[0]), *declared, is_static=False)
+    return method
 
 
 def unknown_message(class_name: str, name: str) -> Message:

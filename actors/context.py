@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
@@ -75,6 +76,9 @@ class Activation(Protocol):
     def timer(  # noqa: D102
         self, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
     ) -> Timer: ...
+    def turn(self) -> AbstractAsyncContextManager[None, None]: ...  # noqa: D102
+    def cancel(self, method: Callable[..., Any]) -> int: ...  # noqa: D102
+    async def enter(self, manager: Any) -> Any: ...  # noqa: D102
     async def save(self) -> None: ...  # noqa: D102
     async def delete_state(self) -> None: ...  # noqa: D102
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None: ...  # noqa: D102
@@ -144,7 +148,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
 
     @property
     def log(self) -> structlog.typing.FilteringBoundLogger:
-        """A structlog logger, bound to node, actor and trace."""
+        """A structlog logger, bound to node, actor, trace and the variables of ``Node(carry=…)``."""
         return cast("structlog.typing.FilteringBoundLogger", self._activation.log)
 
     @property
@@ -228,6 +232,40 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
     async def unsubscribe(self, topic: Topic[A], method: Callable[[A], object] | None = None) -> None:
         """End this actor's subscriptions to a topic, or only that of `method`. Its mailbox is not emptied."""
         await self._open("subscriptions", self._provider).unsubscribe(topic, method)
+
+    def turn(self) -> AbstractAsyncContextManager[None, None]:
+        """Wait for an exclusive turn, for the block of ``async with self.context.turn():``.
+
+        It is for code that holds no turn: a `background` handler, or a task that a handler has started. It also works
+        in the ``finally`` of a cancelled call. In a durable actor the block is one transaction, which is saved when the
+        block ends and rolled back if it raises.
+
+        Raises:
+            RuntimeError: If called inside a turn, or in a `read_only` handler. A task that its handler awaits gets this
+                error when the call's time is over.
+            ActorStopped: If the activation has ended.
+            StoreError: If the block's changes could not be saved.
+        """
+        return self._activation.turn()
+
+    def cancel(self, method: Callable[..., object]) -> int:
+        """Cancel the running calls of one of this actor's handlers: ``self.context.cancel(self.reply)``.
+
+        Their callers get a `CallError` that says so, once the handler has cleaned up. Calls that are still in the
+        mailbox are not affected, and neither is the call that cancels.
+
+        Returns:
+            The number of calls that were cancelled.
+        """
+        return self._activation.cancel(method)
+
+    async def enter(self, manager: AbstractAsyncContextManager[A] | AbstractContextManager[A]) -> A:
+        """Hold a context manager until the activation ends: ``self.tools = await self.context.enter(open_session())``.
+
+        Managers exit in reverse order, after `on_stop`, in the task that entered them. If a task group inside one
+        fails, the actor fails. For something that several actors share, see `provided`.
+        """
+        return cast(A, await self._activation.enter(manager))
 
     def after(self, seconds: float, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Timer:
         """Send this actor one of its own messages after `seconds`: ``context.after(5, self.flush)``.

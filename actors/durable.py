@@ -127,10 +127,10 @@ def _check_handler(where: str, method: Method) -> None:
             f"{where} is reentrant, and a turn of a durable actor is a transaction, which cannot be interleaved: "
             f"leave out reentrant=True, or make the handler read_only"
         )
-    if method.streams and not options.read_only:
+    if method.streams and not (options.read_only or options.background):
         raise TypeError(
             f"{where} streams, and would hold its transaction open for as long as its reader likes: "
-            f"mark it @handler(read_only=True), or return a list"
+            f"mark it @handler(read_only=True), or @handler(background=True) to change the state in context.turn()"
         )
 
 

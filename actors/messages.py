@@ -8,11 +8,9 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from dataclasses import field
-from typing import Any, TypeVar, overload
+from typing import Any, ClassVar, TypeVar, overload
 
 from ringcast.values import dataclass
-
-from .moves import Reach
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -34,6 +32,14 @@ class HandlerOptions:
     reentrant: bool = False
     cancellable: bool = False
     expose: bool | None = None
+    background: ClassVar[bool] = False
+
+
+class BackgroundOptions(HandlerOptions):
+    """The options of a `background` handler. A further field would change the pickles that earlier releases load."""
+
+    __slots__ = ()
+    background = True
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -48,12 +54,10 @@ class Message:
         options: The `handler` options.
         is_exposed: Whether clients may send the message.
         is_transaction: Whether the actor is durable, so that each turn is committed or rolled back.
-        reach: The operations that the handler's bytecode may perform; see `moves`.
-        only_moves: Whether the handler only loads and stores values, and runs no other code.
-        only_computes: Whether the handler at most loads, stores and computes with values.
+        attribute: The class attribute from which `function` was made; None for hooks and the runtime's own messages.
         number: A process-local id, sent on links instead of the class and method names.
-        is_plain: Whether a turn can take the fast path: no stream, timeout, `read_only` or transaction.
-        may_begin: Whether a turn may start inline on delivery. Like `is_plain`, but allows a transaction.
+        is_side: Whether the handler runs as a side turn, beside others: it is `read_only` or `background`.
+        may_begin: Whether a turn may start inline on delivery. Streams and background calls start from the mailbox.
         waits_for_readers: Whether a turn starts only after the running `read_only` handlers. `on_terminated` does not
             wait, because a reader may be waiting for that very notice.
     """
@@ -65,23 +69,18 @@ class Message:
     options: HandlerOptions
     is_exposed: bool = False
     is_transaction: bool = False
-    reach: Reach = Reach.ANYTHING
+    attribute: Any = None
     number: int = field(default_factory=lambda: next(_numbers))
-    is_plain: bool = field(init=False)
+    is_side: bool = field(init=False)
     may_begin: bool = field(init=False)
     waits_for_readers: bool = field(init=False)
-    only_moves: bool = field(init=False)
-    only_computes: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        """Precompute the flags that the hot path reads."""
+        """Precompute the flags that each turn reads."""
         options = self.options
-        plain = self.function is not None and not self.streams and not options.read_only and options.timeout is None
-        object.__setattr__(self, "only_moves", self.reach <= Reach.MOVES)
-        object.__setattr__(self, "only_computes", self.reach <= Reach.COMPUTES)
+        object.__setattr__(self, "is_side", options.read_only or options.background)
+        object.__setattr__(self, "may_begin", self.function is not None and not (self.streams or options.background))
         object.__setattr__(self, "waits_for_readers", not options.read_only and self.name != "on_terminated")
-        object.__setattr__(self, "may_begin", plain)
-        object.__setattr__(self, "is_plain", plain and not self.is_transaction)
 
 
 @overload
@@ -91,6 +90,7 @@ def handler(
     *,
     timeout: float | None = None,
     read_only: bool = False,
+    background: bool = False,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -101,6 +101,7 @@ def handler(
     *,
     timeout: float | None = None,
     read_only: bool = False,
+    background: bool = False,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -115,6 +116,9 @@ def handler(
             stream, the seconds that it may be quiet between items; `math.inf` suits a feed of rare events.
         read_only: Declare that the handler changes nothing. It may then interleave with other read-only handlers, and
             the call is retried when a node is lost. A read-only stream does not block other messages.
+        background: Start in mailbox order, and then hold no turn: the actor handles other messages meanwhile, and does
+            not go idle. Change its state inside `Context.turn`. At most ``mailbox`` such calls run at one actor; the
+            next one waits, with the messages behind it.
         reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
             `CallCycle`.
         cancellable: Cancel the running handler when the call is cancelled.
@@ -122,14 +126,17 @@ def handler(
             False unless set.
 
     Raises:
-        TypeError: If `timeout` is not a positive number, `expose` is not a bool, or the target is not a function.
+        TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
+            `background` handler is also `read_only` or `reentrant`.
     """
     if timeout is not None and not is_timeout(timeout):
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
     if expose not in (None, True, False):
         raise TypeError(f"@handler(expose={expose!r}): give True or False, or leave it to the class")
+    if background and (read_only or reentrant):
+        raise TypeError("@handler(background=True) holds no turn, so read_only and reentrant do not apply: remove them")
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
-    options = HandlerOptions(limit, read_only, reentrant, cancellable, expose)
+    options = (BackgroundOptions if background else HandlerOptions)(limit, read_only, reentrant, cancellable, expose)
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):

@@ -74,6 +74,17 @@ def refusal(name: str, value: object) -> str | None:
     )
 
 
+def is_sync_descriptor(value: object) -> bool:
+    """Return whether a plain method is one that release 0.1.0 took for data, such as a `singledispatchmethod`."""
+    is_plain = not any(map(_is_async, _layers("", value)))
+    return is_plain and not isinstance(value, _PROPERTIES) and not callable(value)
+
+
+def stand_in(value: Any, *, streams: bool) -> Callable[..., Any]:
+    """Return a handler that calls whatever has replaced one on its class, such as a mock."""
+    return _adapter(value, None, streams=streams, is_static=False)
+
+
 def is_binding_error(function: Callable[..., Any] | None, error: TypeError) -> bool:
     """Return whether an error, caught where a handler was called, means that the arguments did not fit."""
     codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
@@ -158,7 +169,7 @@ def _bound(value: Any, actor: object) -> Any:
     return value.__get__(actor, type(actor)) if _binds(value) else value
 
 
-def _adapter(value: Any, inner: Callable[..., Any], *, streams: bool, is_static: bool) -> Callable[..., Any]:
+def _adapter(value: Any, inner: Callable[..., Any] | None, *, streams: bool, is_static: bool) -> Callable[..., Any]:
     """Return an ``async def`` that calls a class attribute, so that a plain wrapper's code runs inside the turn."""
 
     async def reply(actor: object, /, *args: Any, **kwargs: Any) -> Any:
@@ -175,7 +186,8 @@ def _adapter(value: Any, inner: Callable[..., Any], *, streams: bool, is_static:
                 await items.aclose()
 
     adapter: Any = stream if streams else reply
-    functools.update_wrapper(adapter, inner, updated=())
+    if inner is not None:
+        functools.update_wrapper(adapter, inner, updated=())
     if is_static or type(value) is functools.partialmethod:  # callers see other parameters than those of `inner`
         with contextlib.suppress(TypeError, ValueError):
             seen = signature(_bound(value, object()))

@@ -15,7 +15,7 @@ from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
 from .actors.pools import LeastBusy, RoundRobin
 from .actors.props import Props, props
 from .actors.provided import provided
-from .actors.queues import FailedItem, Queue
+from .actors.queues import FailedItem, Queue, QueueWriter
 from .actors.ref import Ref, is_ref
 from .actors.reminders import At, Cron, Every
 from .actors.retries import Retry, retry
@@ -32,7 +32,7 @@ from .actors.supervision import (
     RestForOne,
 )
 from .actors.supervisor import ChildSpec, Supervisor
-from .actors.topics import Inbox, Topic
+from .actors.topics import Cursor, Inbox, Topic
 from .actors.verbs import broadcast, submit, tell, using, watching
 from .discovery.member import (
     Event,
@@ -76,6 +76,8 @@ from .errors import (
     WorkerLost,
     WrongArguments,
 )
+from .runtime.activation.middleware import Call, Proceed
+from .runtime.clients.blocking import BlockingClient, connect
 from .runtime.clients.client import Client
 from .runtime.codec.constructors import trust_clients
 from .runtime.codec.registered import register
@@ -107,7 +109,9 @@ __all__ = [
     "At",
     "Authorize",
     "Backoff",
+    "BlockingClient",
     "Cache",
+    "Call",
     "CallCycle",
     "CallError",
     "CallTimeout",
@@ -120,6 +124,7 @@ __all__ = [
     "Context",
     "Credential",
     "Cron",
+    "Cursor",
     "DeadLetter",
     "Dict",
     "Dns",
@@ -154,8 +159,10 @@ __all__ = [
     "NotAllowed",
     "OneForAll",
     "OneForOne",
+    "Proceed",
     "Props",
     "Queue",
+    "QueueWriter",
     "Ref",
     "RemoteError",
     "RestForOne",
@@ -183,6 +190,7 @@ __all__ = [
     "WrongArguments",
     "Zeroconf",
     "broadcast",
+    "connect",
     "handler",
     "is_ref",
     "named",

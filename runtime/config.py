@@ -87,7 +87,8 @@ class NodeConfig:
         control_connections: Maximum concurrent connections from ``ringcast`` commands.
         client_connections: Maximum number of connected clients.
         client_connections_each: Maximum number of connected clients with the same credential name.
-        client_calls: Maximum concurrent calls of one client. Further calls are rejected.
+        client_calls: Maximum concurrent calls of one client. Further calls wait while its tells are under way, and
+            are rejected otherwise.
         client_tracebacks: Whether clients receive the tracebacks of handlers' exceptions, which reveal file paths and
             source lines.
         client_max_message_bytes: Maximum size of a client's message.

@@ -1,23 +1,24 @@
 """A cell holds one activation of an actor, with its mailbox, and runs its turns.
 
-A drain task handles messages one at a time, in order. It exists only while there is work, so an idle actor costs no
-task and no queue. A turn may also start *inline*, on the stack of the code that delivers the message (`run_now`; see
-`runner`). Each turn starts in a clean context, so context variables do not outlive it.
+A turn runs in one of three ways, and `Host.invoke` calls its handler in each:
 
-`read_only` handlers run concurrently, each in its own task, as *side turns*. An exclusive turn waits for them.
+* *Inline*, on the stack of the code that delivers the message, if the actor is idle (`run_now`; see `runner`).
+* *From the mailbox*, which a drain task works through in order (`_turns`). That task exists only while there is work.
+* As a *side turn*, in a runner of its own (`start_side_turn`). Exclusive turns wait for `read_only` handlers, but not
+  for their streams or for `background` handlers.
 
-The host decides what happens to an activation that fails, is idle or must move.
+Each turn starts in a clean context, so context variables do not outlive it. The host decides what happens to an
+activation that fails, is idle or must move.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import math
-from collections import OrderedDict
-from collections.abc import Awaitable, Iterable
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import WrongArguments
@@ -29,24 +30,24 @@ from ...actors.messages import Message
 from ...actors.ref import ActorRef
 from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
-from ..flow.in_flight import LIGHT, Account, Weighed
+from ..flow.in_flight import LIGHT, Weighed
 from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
 from .envelope import Envelope, key_of
-from .handler_tasks import tasks_to_end
+from .handler_tasks import cancel_tasks
+from .lifespan import Lifespan
 from .mailbox import Mailbox, uncharge
-from .outcomes import bounded, classify_error, expire, forget_cancel, handle_error, shed
+from .outcomes import cancelled_by_actor, classify_error, expire, forget_cancel, handle_error, shed
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
-from .runner import DONE, RUNNING, Runner, Suspended, swap_task
+from .runner import Runner, raising
 from .side_turns import SideTurn, SideTurns
-from .streams import serve_stream
 
 if TYPE_CHECKING:
     from ..flow.queue_delay import QueueDelay
+    from .explicit_turn import ExplicitTurn
     from .host import Host
     from .idempotency import Remembered
     from .interfaces import Children, SpawnState, Transaction
-    from .keyed_queue import Queue
     from .kinds import Kind
 
 INLINE_WINDOW = 0.004
@@ -54,11 +55,11 @@ INLINE_WINDOW = 0.004
 INLINE_DEPTH = 8
 """Maximum nesting depth of inline turns."""
 
-_GRACEFUL_REASONS = frozenset({"idle", "moved", "leaving"})
-"""Stop reasons that let running streams finish first."""
+ENDING = 5.0
+"""Seconds for which an ending activation waits for the calls and tasks that it has cancelled."""
 
-_NO_CHAIN: Final = ()
-"""The empty tuple. An identity test against it recognises a local message without a call chain."""
+_GRACEFUL_REASONS = frozenset({"idle", "moved", "leaving"})
+"""Stop reasons that let running streams and background calls finish first."""
 
 NOT_NOW = object()
 SUSPENDED = object()
@@ -88,17 +89,21 @@ class Cell(Mailbox):
         "epoch",
         "failures",
         "fault",
+        "first_turn",
         "last_used",
+        "lifespan",
         "not_before",
         "number",
         "page",
         "partition",
         "pause",
         "remembered",
+        "requests",
         "retiring",
         "side",
         "since",
         "spawn_state",
+        "tasks",
         "timers",
         "turn",
     )
@@ -113,12 +118,19 @@ class Cell(Mailbox):
         self.epoch = 0
         self.number = 0
         self.turn = 0
+        self.first_turn = 0
+        """The number of the turn that created the actor. Lower numbers belong to earlier activations in this cell."""
         self.current: Envelope | None = None
         self.since = 0.0
         self.cancelling = 0
         self.charged: Envelope | None = None
         """The running turn's message, if it is large and still charged to its peer's account."""
         self.side: SideTurns | None = None
+        self.requests: deque[ExplicitTurn] | None = None
+        """The `Context.turn` blocks that wait, after the one that is running."""
+        self.tasks: dict[asyncio.Task[Any], None] | None = None
+        """The unfinished tasks that handlers have started."""
+        self.lifespan: Lifespan | None = None
         self.timers: set[Timer] | None = None
         self.remembered: OrderedDict[tuple[str, str], Remembered] | None = None
         self.children: Children | None = None
@@ -139,119 +151,71 @@ class Cell(Mailbox):
     # ---- turns -------------------------------------------------------------------------------
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
-        """Start a turn inline if the actor is idle.
-
-        The caller must have checked that the handler is plain, the call has no keywords, and no task drains the
-        mailbox.
+        """Start a turn inline if the actor is idle. The caller has checked `Message.may_begin`.
 
         Returns:
-            The handler's result; `SUSPENDED` if the handler continues later and then answers the sink;
-            `NOT_NOW` if the turn was not started.
-
-        Raises:
-            BaseException: Any exception of the handler. It has not been passed to the sink.
+            The handler's result; `SUSPENDED` if the turn goes on in its runner, which then answers the sink, also with
+            an exception; `NOT_NOW` if the turn was not started.
         """
         host = self.host
         runners = host.runners
-        parked = runners.parked
-        actor = self.actor
         if (
-            self.side is not None
-            or self.retiring is not None
+            self.task is not None
             or self.queue  # earlier messages wait until the cell is admitted again
-            or not parked
+            or self.retiring is not None
+            or (self.side is not None and (self.side.blocking or self.fault is not None))
             or runners.depth >= INLINE_DEPTH
             or now >= host.gate.until_monotonic
-            or (actor is None and not self._can_create_inline())
+            or (self.actor is None and not self._can_create_inline())
         ):
             return NOT_NOW
-        message = envelope[0]
-        args = envelope[1]
-        function = message.function  # calling a local is faster than calling an attribute
-        runner = parked.pop()
-        self.task = task = runner.task
-        loop = runners.loop
-        swap = swap_task
-        running_tasks = RUNNING
-        if swap is not None:
-            caller = swap(loop, task)
+        runner = runners.take()
+        self.task = runner.task
+        refusal = None if self.actor is not None else self._create_inline(runner, envelope, now)
+        self.number = self.turn = number = self.number + 1
+        self.current = envelope
+        self.since = self.last_used = now
+        rest = runners.begin(runner, (self, number, envelope), refusal or self._open_inline(envelope))
+        if rest is None:
+            return self._finish(runner)
+        if envelope[0].is_side:  # a reader holds the actor only during its first step
+            self._add_side_turn(number, envelope, runner)
+            runner.give(partial(self._side_turn, envelope, number, rest))
+            self._release()
         else:
-            caller = running_tasks.get(loop)
-            running_tasks[loop] = task
-        runners.depth += 1
-        try:
-            if actor is None:
-                runner.run(self._make, now)
-                host.started(self)  # a simulation observes activations here
-                actor = self.actor
-            self.number = self.turn = number = self.number + 1
-            self.current = envelope
-            self.since = self.last_used = now
-            running = function(actor, args[0]) if len(args) == 1 else function(actor, *args)  # type: ignore[misc]
-            yielded = runner.context.run(runner.step, ((self, number, envelope), running))
-        except BaseException as error:
-            if self.actor is None:
-                refusal = host.start_failed(self, error)
-                self._end_inline(runner)
-                if isinstance(error, KeyboardInterrupt):
-                    raise
-                raise refusal(envelope) from error
-            classified = classify_error(self, message, error)
-            has_run = classified is error
-            runner.renew()
-            if blame(error, is_asked=True, has_run=has_run, failures=self.kind.actor.failures) & Blame.SUPERVISOR:
-                host.failed(self, error, envelope)
-            self._end_inline(runner)
-            if not has_run:
-                raise classified from None
-            raise
-        finally:
-            runners.depth -= 1
-            if swap is not None:
-                swap(loop, caller)
-            elif caller is None:
-                del running_tasks[loop]
-            else:
-                running_tasks[loop] = caller
-        if yielded is not DONE:
-            runner.give(partial(self._drain, Suspended(runner, yielded)))
-            return SUSPENDED
-        value = runner.value
-        self.task = self.current = runner.value = None  # `_end_inline`, inlined
-        if len(runner.context) > 1:
-            runners.discard(runner)
-        else:
-            parked.append(runner)
-        if self.queue or self.retiring is not None or self.fault is not None:
+            runner.give(partial(self._drain, rest))
+        return SUSPENDED
+
+    def _open_inline(self, envelope: Envelope) -> Awaitable[Any]:
+        """Return the coroutine of an inline turn."""
+        return self.host.invoke(self, envelope)
+
+    def _finish(self, runner: Runner) -> Any:
+        """End an inline turn whose handler has returned, with the result of `run_now`."""
+        value = self.host.runners.release(runner)
+        self._release()
+        return value
+
+    def _release(self) -> None:
+        """Free the actor after an inline turn, and drain what has arrived during it."""
+        self.task = self.current = None
+        if self.queue or self.requests or self.retiring is not None or self.fault is not None:
             self.start()
-        return value
 
-    def move_now(self, message: Message, args: Any, now: float) -> Any:
-        """Run a whole turn of a handler that only moves values, if the actor is idle; see `run_now`.
+    def _create_inline(self, runner: Runner, envelope: Envelope, now: float) -> Awaitable[Any] | None:
+        """Instantiate the actor in a runner. If that fails, return what raises the call's error instead of its turn."""
 
-        Returns:
-            The handler's result, or `NOT_NOW` if it was not started or raised. The caller then takes the normal path,
-            where the handler raises again and the error is handled.
-        """
-        host = self.host
-        actor, function = self.actor, message.function
-        if (
-            actor is None
-            or self.side is not None
-            or self.retiring is not None
-            or self.queue
-            or now >= host.gate.until_monotonic
-        ):
-            return NOT_NOW
-        moved = host.runners.moved
-        try:
-            value = moved(function(actor, args[0]) if len(args) == 1 else function(actor, *args))  # type: ignore[misc]
-        except Exception:
-            host.runners.renew()
-            return NOT_NOW
-        self.number += 1  # `turn` and `since` matter only while a turn can be observed
-        self.last_used = now
-        return value
+        async def create() -> Awaitable[Any] | None:
+            try:
+                self._make(now)
+            except KeyboardInterrupt as error:
+                return raising(error)
+            except BaseException as error:
+                return raising(self.host.start_failed(self, error)(envelope))
+            self.host.started(self)
+            return None
+
+        return self.host.runners.begin(runner, None, create()) or runner.value
 
     def _can_create_inline(self) -> bool:
         """Return whether the actor can be instantiated inline: it has no stored state and no `on_start`."""
@@ -262,23 +226,10 @@ class Cell(Mailbox):
             and (self.partition != NOT_ADMITTED or self.host.ownership.enter(self))
         )
 
-    def _end_inline(self, runner: Runner) -> None:
-        """Clean up after an inline turn that finished without suspending."""
-        self.task = None
-        self.current = None
-        runners = self.host.runners
-        if len(runner.context) > 1:
-            runners.discard(runner)
-        else:
-            runners.parked.append(runner)
-        if self.queue or self.retiring is not None or self.fault is not None:
-            self.start()
-
     def start(self) -> None:
         """Drain the mailbox from the next loop iteration, or as soon as the cell is admitted."""
-        if self.retiring is None and self.fault is None and not self.host.ownership.admits(self):
-            return
-        self.task = self.host.runners.start(self._drain).task
+        if self.requests or self.retiring is not None or self.fault is not None or self.host.ownership.admits(self):
+            self.task = self.host.runners.start(self._drain).task
 
     async def _drain(self, begun: Awaitable[Any] | None = None) -> None:
         """Run turns until the mailbox is empty. `begun` is a suspended inline turn to finish first."""
@@ -287,10 +238,13 @@ class Cell(Mailbox):
                 assert self.current is not None
                 await self._turn(self._resumed(begun, self.current), self.current)
                 self.current = None
+            if self.requests and self.fault is None:
+                await self._lend()
             if self.fault is None and (self.actor is not None or await self._begin()):
                 await self._turns()
             self.current = None
             if self.fault is not None:
+                await self._end_background()
                 await self.host.recover(self)
                 self.fault = None
         finally:
@@ -299,10 +253,14 @@ class Cell(Mailbox):
             self.task = None
             self.current = None
             self.uncharge_current()
+        if self.requests:
+            self.start()
+            return
         if self.retiring is not None:
-            if self._has_readers():
+            if self._has_readers() or (self._has_background() and self._lets_background_finish()):
                 return  # the last side turn restarts the drain
             self.task = asyncio.current_task()
+            await self._end_background()
             await self.host.retire(self)
             return
         goes_on = self.spawn_state is not None and self.actor is None and self.is_registered
@@ -331,7 +289,9 @@ class Cell(Mailbox):
             assert self.actor is not None
             if self.children is not None:
                 self.children.reopen()  # the children were kept across the restart
-            if not self.kind.can_start_inline:
+            if type(self.actor).on_start is not Actor.on_start:
+                await self.held().start(partial(self._run_on_start, self.actor))
+            elif not self.kind.can_start_inline:
                 await self._run_on_start(self.actor)
             if isinstance(self.actor, Supervisor):
                 await self.host.lifecycle.declare(self, self.actor)
@@ -362,6 +322,17 @@ class Cell(Mailbox):
         """Run the actor's `on_stop`. The caller has set the current turn."""
         await actor.on_stop(reason)
 
+    def held(self) -> Lifespan:
+        """Return the task in which the activation enters and exits what it holds."""
+        if self.lifespan is None:
+            self.lifespan = Lifespan(self)
+        return self.lifespan
+
+    async def stop_actor(self, actor: Actor, reason: str) -> None:
+        """Call `run_on_stop` in the task that ran `on_start`."""
+        stop = partial(self.run_on_stop, actor, reason)
+        await (stop() if self.lifespan is None else self.lifespan.run(stop))
+
     def _next_epoch(self) -> int:
         """Return the next fencing token: the admitting or else the current view's number, above a 32-bit counter."""
         host = self.host
@@ -389,11 +360,13 @@ class Cell(Mailbox):
     def _wake(self) -> None:
         if self.pause is not None and not self.pause.done():
             self.pause.set_result(None)
+        if self.side is not None:
+            self.side.wake()
 
     def _make(self, now: float) -> None:
         """Instantiate the actor in a turn of its own. This does not run `on_start`."""
         self.epoch = self._next_epoch()
-        self.number = self.turn = number = self.number + 1
+        self.number = self.turn = self.first_turn = number = self.number + 1
         self.since = now
         self.current = current = (self.kind.hooks["on_start"], (), None, None, 0, math.inf, (), None)
         set_turn((self, number, current))
@@ -408,125 +381,62 @@ class Cell(Mailbox):
         self.actor = actor
 
     async def _turns(self) -> None:
-        """Run the queued messages. `current` keeps the last one until the drain yields to the loop or ends."""
+        """Run the queued messages, until a `Context.turn` waits: those blocks and the messages take turns."""
         mailbox = self.queue
         if mailbox is None:
             return
         assert self.task is not None
         runners = self.host.runners
         context = runners.tasks[self.task].context
-        actor = self.actor
         gate = self.host.gate
-        light: Weighed | None = None  # cached: the chain of the last small message from a peer, and its account
-        account: Account | None = None
         slice_end = monotonic() + runners.share()
         while mailbox and self.retiring is None and len(context) <= 1:  # a dirty context needs a new runner
+            self.current = None
             now = monotonic()
             if now > slice_end:
-                self.current = None
-                left_off = now
                 await asyncio.sleep(0)
-                now = monotonic()
+                left_off, now = now, monotonic()
                 slice_end = now + runners.share()
                 shed(self, now, now - left_off)
                 continue
-            if self.side and mailbox[0][0].waits_for_readers and self._has_readers():
-                self.current = None
-                if not await self._readers_done() or self.fault is not None:
+            if self.side is not None and self._must_wait(self.side, mailbox[0][0]):
+                if self.requests or not await self._wait_for_side_turns(self.side) or self.fault is not None:
                     return
                 continue  # the next call may have been cancelled meanwhile
             if now >= gate.until_monotonic:
                 return
             envelope = mailbox.popleft()
-            message, args, kwargs, sink, number, deadline, chain, _ = envelope
-            if chain is light and account is not None:  # `Account.remove`, inlined
-                account.waiting -= LIGHT
-                if account.is_held:
-                    account.remove(0)
-            elif chain is not _NO_CHAIN and type(chain) is Weighed:
+            message, _, _, sink, number, deadline, chain, _ = envelope
+            if type(chain) is Weighed:
                 if chain.is_light:
-                    light, account = chain, chain.account
-                    account.remove(LIGHT)
+                    chain.account.remove(LIGHT)
                 else:
                     self.charged = envelope
                     chain.leave()
             if self.parked or self.deferred:
                 self.room()
             if now > deadline:
-                self.current = None
                 expire(self, envelope)
-                self.uncharge_current()
-                continue
-            if message.is_plain and not kwargs:
-                self.number = self.turn = turn = self.number + 1
-                self.current = envelope
-                self.since = now
-                set_turn((self, turn, envelope))
-                function = message.function  # calling a local is faster than calling an attribute
-                try:
-                    if len(args) == 1:  # avoiding `*args` saves a tenth of the turn's time
-                        value = await function(actor, args[0])  # type: ignore[misc]
-                    else:
-                        value = await function(actor, *args)  # type: ignore[misc]
-                    if sink is not None:
-                        sink.reply(number, value)
-                except BaseException as error:
-                    if handle_error(self, envelope, error):
-                        return
-                else:
-                    if message.only_computes and mailbox and await self._run_batch(envelope, mailbox, slice_end):
-                        return
-            elif not message.is_plain and message.options.read_only:
+            elif message.is_side:
                 self.start_side_turn(envelope)
-                continue
+                if self.fault is not None:
+                    return
             else:
                 self.number = self.turn = turn = self.number + 1
                 self.current = envelope
                 self.since = now
                 set_turn((self, turn, envelope))
-                if await self._turn(self._run_handler(envelope), envelope):
-                    return
+                try:  # `_turn`, without a second coroutine for each message
+                    value = await self._run_handler(envelope)
+                    if sink is not None and not message.streams:
+                        sink.reply(number, value)
+                except BaseException as error:
+                    if handle_error(self, envelope, error):
+                        return
             if self.charged is not None:
                 self.uncharge_current()
-
-    async def _run_batch(self, last: Envelope, mailbox: Queue, slice_end: float) -> bool:
-        """Run the following calls of the same compute-only handler as one batch.
-
-        Such turns are short and never suspend, and only the operators of their values could observe them. So they are
-        counted together and share one current turn, which like a hook's has no deadline, chain or trace.
-
-        Returns:
-            Whether the actor failed. More calls of the same handler may remain queued.
-        """
-        if self.side or self.parked or self.deferred or self.charged is not None:
-            return False
-        message, chain = last[0], last[6]
-        actor, function, gate = self.actor, message.function, self.host.gate
-        assert self.task is not None
-        context = self.host.runners.tasks[self.task].context
-        set_turn((self, self.turn, (message, (), None, None, 0, math.inf, _NO_CHAIN, None)))
-        envelope, before = last, len(mailbox)
-        try:
-            while mailbox and len(context) <= 1:
-                now = monotonic()
-                if now > slice_end or now >= gate.until_monotonic:
-                    break
-                envelope = mailbox[0]
-                follows, args, kwargs, sink, number, deadline, its_chain, _ = envelope
-                if follows is not message or its_chain is not chain or kwargs or now > deadline:
-                    break
-                mailbox.popleft()
-                value = await (function(actor, args[0]) if len(args) == 1 else function(actor, *args))  # type: ignore[misc]
-                if sink is not None:
-                    sink.reply(number, value)
-        except BaseException as error:
-            return handle_error(self, envelope, error)
-        finally:
-            turns = before - len(mailbox)
-            self.number = self.turn = self.number + turns
-            if type(chain) is Weighed:
-                chain.account.remove(LIGHT * turns)
-        return False
+            if self.requests:
+                return
 
     def uncharge_current(self) -> None:
         """Take a large message off its peer's account when its turn has ended."""
@@ -545,19 +455,9 @@ class Cell(Mailbox):
             return handle_error(self, envelope, error)
         return False
 
-    async def _run_handler(self, envelope: Envelope) -> Any:
-        """Run a handler that streams, has its own timeout, or is called with keywords."""
-        message, args, kwargs, *_ = envelope
-        if message.streams:
-            await serve_stream(self, envelope)
-            return None
-        try:
-            running = message.function(self.actor, *args, **(kwargs or {}))  # type: ignore[misc]
-        except TypeError as error:
-            raise classify_error(self, message, error) from None
-        if message.options.timeout is not None:
-            running = bounded(self, running, envelope)
-        return await running
+    def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
+        """Return the coroutine of a turn that does not start inline."""
+        return self.host.invoke(self, envelope)
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Pass a turn's error to the caller, the supervisor or the dead letters; return whether the actor failed."""
@@ -566,6 +466,7 @@ class Cell(Mailbox):
             self.name,
             envelope[0].name,
         )
+        self.kind.handler_errors += 1
         whose = blame(error, is_asked=sink is not None, has_run=not not_called, failures=self.kind.actor.failures)
         if sink is not None:
             sink.fail(number, error)
@@ -580,80 +481,132 @@ class Cell(Mailbox):
         self.host.failed(self, error, envelope)
         return True
 
-    # ---- side turns: read-only and reentrant handlers ----------------------------------------
+    # ---- explicit turns --------------------------------------------------------------------------
+
+    def request_turn(self, request: ExplicitTurn) -> None:
+        """Queue a `Context.turn` block. It goes ahead of the mailbox, and is served even while the activation ends."""
+        if self.requests is None:
+            self.requests = deque()
+        self.requests.append(request)
+        self._wake()
+        if self.task is None:
+            self.start()
+
+    async def _lend(self) -> None:
+        """Run the first waiting `Context.turn` block as an exclusive turn."""
+        assert self.requests, "a block is waiting"
+        request = self.requests[0]
+        envelope = request.envelope
+        try:
+            while self.side is not None and self.side.blocking:
+                await self.side.unblocked(is_timed=False)
+            if request.may_begin():
+                self.number = self.turn = turn = self.number + 1
+                self.current = envelope
+                self.since = monotonic()
+                set_turn((self, turn, envelope))
+                await request.run(self._run_handler(envelope))
+        except BaseException as error:
+            handle_error(self, envelope, error)
+        finally:
+            self.current = None
+            self.requests.popleft()
+            self.requests = self.requests or None
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the actor's memory may still be changed: it exists, and no other activation can have replaced it."""
+        return self.actor is not None and self.retiring != FENCED
+
+    def note_task_step(self) -> None:
+        """Record that code of the actor runs outside a turn. A durable actor then looks for changes to its state."""
+
+    # ---- side turns: read-only, background and reentrant handlers --------------------------------
 
     def start_side_turn(self, envelope: Envelope) -> None:
-        """Run a side turn in its own task. It blocks exclusive turns unless it is a stream."""
+        """Run a side turn in its own runner. Its first step runs at once, so that no later message overtakes it."""
+        runners = self.host.runners
+        runner = runners.take()
+        self.number = turn = self.number + 1
+        self._add_side_turn(turn, envelope, runner)
+        charged, self.charged = self.charged, None  # None if the message is small or was never queued
+        running = self._side_turn(envelope, turn, None, charged)
+        rest = running if runners.depth >= INLINE_DEPTH else runners.begin(runner, None, running)
+        if rest is None:
+            runners.release(runner)
+        else:
+            runner.give(lambda: rest)
+
+    def _add_side_turn(self, turn: int, envelope: Envelope, runner: Runner) -> None:
         if self.side is None:
             self.side = SideTurns()
-        self.number = turn = self.number + 1
-        message = envelope[0]
-        holds = not message.streams
-        task = asyncio.Task(self._side_turn(envelope, turn), loop=self.host.loop, context=contextvars.Context())
-        self.side.add(turn, (envelope, task, monotonic(), holds))
-        if (charged := self.charged) is not None:  # None if the message is small or was never queued
-            self.charged = None
-            task.add_done_callback(lambda _: uncharge(charged))
+        blocks = not (envelope[0].streams or envelope[0].options.background)
+        self.side.add(turn, (envelope, runner.task, monotonic(), blocks))
 
-    async def _side_turn(self, envelope: Envelope, turn: int) -> None:
-        sink, number = envelope[3], envelope[4]
-        set_turn((self, turn, envelope))
-        failed = False
-        try:
-            value = await self._run_handler(envelope)
-            if sink is not None and not envelope[0].streams:
-                sink.reply(number, value)
-        except asyncio.CancelledError as error:
-            task = asyncio.current_task()
-            assert task is not None
-            if not task.cancelling():
-                failed = self.raised(envelope, error)
-            else:
-                self._fail_cancelled(envelope)
-        except BaseException as error:
-            failed = self.raised(envelope, error)
-        finally:
-            self._end_side_turn(turn, failed)
-
-    def _fail_cancelled(self, envelope: Envelope) -> None:
-        if (sink := envelope[3]) is not None and self.retiring != FENCED:
-            sink.fail(envelope[4], self.host.lost(self, envelope, "was cancelled because its activation ended"))
-
-    def _end_side_turn(self, turn: int, has_failed: bool) -> None:
+    async def _side_turn(
+        self, envelope: Envelope, turn: int, begun: Awaitable[Any] | None, charged: Envelope | None = None
+    ) -> None:
+        message, _, _, sink, number, *_ = envelope
         side = self.side
         assert side is not None, "a side turn is recorded until it ends"
+        set_turn((self, turn, envelope))
+        try:
+            value = await (begun or self._run_handler(envelope))
+            if sink is not None and not message.streams:
+                sink.reply(number, value)
+        except BaseException as error:
+            if not (isinstance(error, asyncio.CancelledError) and side[turn][1].cancelling()):
+                self.raised(envelope, classify_error(self, message, error))
+            elif side.is_cancelled_by_actor(turn):
+                cancelled_by_actor(self, envelope)
+            else:
+                self.host.cut_short(self, envelope, "was cancelled because its activation ended")
+        finally:
+            if charged is not None:
+                uncharge(charged)
+            self._end_side_turn(side, turn)
+
+    def _end_side_turn(self, side: SideTurns, turn: int) -> None:
         side.remove(turn)
         if not side:
             self.side = None
         self.last_used = monotonic()
-        if self.task is None and not side.blocking and (has_failed or self.queue or self.retiring):
+        if not side.background:
+            self._wake()
+        if self.task is None and not side.blocking and (self.fault is not None or self.queue or self.retiring):
             self.start()
 
-    def cancel_side_turn(self, turn: int) -> None:
-        """Cancel a side turn, unless it has ended."""
+    def cancel_calls(self, message: Message, own: Envelope | None) -> int:
+        """Cancel the running calls of a handler, except the call `own`, and return how many there were."""
+        side, current = self.side or SideTurns(), self.current
+        turns = [
+            turn for turn, (envelope, *_) in side.items() if envelope[0] == message and not _is_same(envelope, own)
+        ]
+        count = sum(side.cancel(turn, by_actor=True) for turn in turns)
+        is_running = current is not None and current[0] == message and self.turn != self.cancelling
+        if current and is_running and not _is_same(current, own) and self.task is not None and not self.is_saving:
+            cancelled_by_actor(self, current)
+            self.cancelling = self.turn
+            count += self.task.cancel()
+        return count
 
-        def clean_up(_: object) -> None:
-            if self.side and turn in self.side:  # a task that is cancelled before its first step runs no `finally`
-                self._fail_cancelled(self.side[turn][0])
-                self._end_side_turn(turn, has_failed=False)
+    def _must_wait(self, side: SideTurns, message: Message) -> bool:
+        """Return whether a message must wait for the readers, or for room among the background calls."""
+        if message.options.background and side.background >= self.kind.bound:
+            return True
+        return side.blocking > 0 and message.waits_for_readers
 
-        if self.side and turn in self.side:
-            task = self.side[turn][1]
-            task.cancel()
-            task.add_done_callback(clean_up)
+    async def _wait_for_side_turns(self, side: SideTurns) -> bool:
+        """Wait for the readers, or else for a background call; return False if the cell began to retire meanwhile.
 
-    async def _readers_done(self) -> bool:
-        """Wait for the blocking side turns; return False if the cell began to retire meanwhile.
-
-        If that takes long, calls of `on_terminated` move to the head of the queue: a reader may be waiting for one.
+        If readers take long, calls of `on_terminated` move to the head of the queue: one may be waiting for them.
         """
-        may_have_notices = self.kind.actor.cls.on_terminated is not Actor.on_terminated
-        while self.side and self.side.blocking:
-            await self.side.unblocked(is_timed=may_have_notices)
-            if self._has_readers() and self.queue and self.host.queues.promote(self.queue, "on_terminated"):
-                break
+        may_have_notices = side.blocking > 0 and self.kind.actor.cls.on_terminated is not Actor.on_terminated
+        while True:
+            await side.unblocked(is_timed=may_have_notices)
+            if not side.blocking or (self.queue and self.host.queues.promote(self.queue, "on_terminated")):
+                return self.retiring is None
             may_have_notices = False
-        return self.retiring is None
 
     @property
     def side_turns(self) -> Iterable[SideTurn]:
@@ -661,8 +614,18 @@ class Cell(Mailbox):
         return self.side.values() if self.side else ()
 
     def _has_readers(self) -> bool:
-        """Return whether side turns are running that block exclusive turns: any but streams."""
+        """Return whether side turns are running that block exclusive turns."""
         return self.side is not None and self.side.blocking > 0
+
+    def _has_background(self) -> bool:
+        return self.side is not None and self.side.background > 0
+
+    def _lets_background_finish(self) -> bool:
+        return self.retiring in _GRACEFUL_REASONS and self.is_sound
+
+    def is_running(self, turn: int) -> bool:
+        """Return whether the turn of this number has begun and not ended."""
+        return (self.turn == turn and self.current is not None) or (self.side is not None and turn in self.side)
 
     def holds(self, envelope: Envelope) -> bool:
         """Return whether a message is still queued or running here."""
@@ -693,6 +656,7 @@ class Cell(Mailbox):
         if self.retiring is None and self.fault is None:
             self.fault = error
             self.retiring = "failed"  # so that no further turn begins
+            self._wake()
             if self.task is None and not self._has_readers():
                 self.start()
 
@@ -724,27 +688,60 @@ class Cell(Mailbox):
         """Cancel the running turns, including side turns."""
         if self.task is not None:
             self.task.cancel()
-        for turn in self.side or ():
-            self.cancel_side_turn(turn)
+        side = self.side or SideTurns()
+        for turn, (_, task, _, _) in side.items():
+            if not side.cancel(turn):
+                task.cancel()  # it has outlived an earlier cancellation
+
+    async def _end_background(self) -> None:
+        """Cancel and await the background calls. They end before `on_stop`, because they may still take turns."""
+        if self._has_background():
+            await run_to_end(self._cancel_side_turns(is_all=False))
+            await self._outlast(self._has_background)
+
+    def _cancel_side_turns(self, *, is_all: bool) -> Job:
+        side = self.side or SideTurns()
+        for turn, (envelope, *_) in list(side.items()):
+            if is_all or envelope[0].options.background:
+                side.cancel(turn)
+            yield TASK
 
     async def end_tasks(self) -> None:
-        """Cancel and await the side turns and the tasks that this activation's handlers started."""
-        tasks: list[asyncio.Task[Any]] = []
-
-        def cancel() -> Job:
-            for turn in list(self.side or ()):
-                if self.side and turn in self.side:
-                    tasks.append(self.side[turn][1])
-                    self.cancel_side_turn(turn)
-                yield TASK
-
+        """Cancel and await the side turns and the tasks that handlers started, then exit what the activation holds."""
         if self.side:
-            await run_to_end(cancel())
-        for task in tasks_to_end(self):  # in one step: otherwise those that still run could start others
-            task.cancel()
-            tasks.append(task)
-        if running := [task for task in tasks if not task.done()]:
-            await asyncio.wait(running, timeout=5.0)
+            await run_to_end(self._cancel_side_turns(is_all=True))
+        running = set(cancel_tasks(self))
+
+        def ended(task: asyncio.Task[Any]) -> None:
+            running.discard(task)
+            if not running:
+                self._wake()
+
+        for task in running:
+            task.add_done_callback(ended)
+        await self._outlast(lambda: bool(running or self.side))
+        for task in (*(self.tasks or ()), *(task for _, task, _, _ in self.side_turns)):
+            task.cancel()  # it was started by a cancelled task, or has outlived its cancellation
+        if self.lifespan is not None:
+            await self.lifespan.close()
+
+    async def _outlast(self, is_running: Callable[[], bool]) -> None:
+        """Wait for cancelled code, at most `ENDING` seconds, and give it the turns that it asks for."""
+        end = monotonic() + ENDING
+        while (self.requests or is_running()) and (left := end - monotonic()) > 0:
+            try:
+                await (self._lend() if self.requests else self._sleep(left))
+            except asyncio.CancelledError:
+                if self.host.runners.is_closed or (task := asyncio.current_task()) is None:
+                    raise
+                task.uncancel()  # the node is in a hurry, but the normal shutdown still runs
+                return
+
+    @property
+    def can_end_at_once(self) -> bool:
+        """Whether the activation, once it is idle, has nothing to await: no `on_stop`, tasks or context managers."""
+        has_hook = self.actor is not None and type(self.actor).on_stop is not Actor.on_stop
+        return not (has_hook or self.tasks or self.lifespan)
 
     @property
     def is_registered(self) -> bool:
@@ -766,3 +763,8 @@ class Cell(Mailbox):
         self.accept((message, args, None, None, 0, math.inf, (), None))
         if self.side is not None:
             self.side.limit_wait()
+
+
+def _is_same(envelope: Envelope, other: Envelope | None) -> bool:
+    """Return whether two envelopes are the same call. The turn of a stream has a copy of its envelope."""
+    return other is not None and key_of(envelope) == key_of(other)

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.context import Timer
+from ...actors.method_names import own_message
 from ...actors.ref import ActorRef, is_ref, spawned_path
 from ...actors.reminders import Cron, Schedule
 from ...actors.turn import SINK, current_turn
 from .delivery import Delivery
-from .envelope import ClientSink
+from .envelope import ClientSink, Envelope
+from .explicit_turn import ExplicitTurn
 from .idempotency import Remembered
 from .ownership import check_not_fenced
 from .timers import start_timer
@@ -20,6 +24,7 @@ if TYPE_CHECKING:
     from ...security.identity import Identity
     from .cell import Cell
     from .interfaces import Transaction
+    from .lifespan import Manager
 
 
 class ActivationContext:
@@ -63,19 +68,16 @@ class ActivationContext:
 
     @property
     def log(self) -> Any:
-        """A logger bound to node, actor and trace."""
-        return self._cell.host.log_of(self._cell)
+        """A logger bound to node, actor, trace and the carried variables."""
+        host = self._cell.host
+        log, carry = host.log_of(self._cell), host.router.carry
+        return log if carry is None else log.bind(**carry.values())
 
     @property
     def caller(self) -> Identity | None:
         """The client for which the running turn was called."""
         turn = current_turn.get()
-        if turn is None or turn[0] is not self._cell:
-            return None
-        sink = turn[2][SINK]
-        if isinstance(sink, Remembered):
-            sink = sink.first
-        return sink.caller if isinstance(sink, ClientSink) else None
+        return caller_of(turn[2]) if turn is not None and turn[0] is self._cell else None
 
     @property
     def provided(self) -> Mapping[str, object]:
@@ -143,6 +145,28 @@ class ActivationContext:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("send()")
 
+    def turn(self) -> ExplicitTurn:
+        """Return a block that runs as an exclusive turn."""
+        return ExplicitTurn(self._cell)
+
+    def cancel(self, method: Callable[..., Any]) -> int:
+        """Cancel the other running calls of a handler, and return their number."""
+        cell, turn = self._cell, current_turn.get()
+        if (message := own_message(cell.kind.actor, cell.actor, method)) is None:
+            raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
+        return cell.cancel_calls(message, turn[2] if turn is not None and turn[0] is cell else None)
+
+    async def enter(self, manager: Any) -> Any:
+        """Enter a context manager that is exited when the activation ends."""
+        cell = self._cell
+        if not isinstance(manager, AbstractAsyncContextManager | AbstractContextManager):
+            if inspect.iscoroutine(manager):
+                manager.close()
+            raise TypeError(f"context.enter takes a context manager, as `with` or `async with` would, not {manager!r}")
+        if cell.actor is None:
+            raise RuntimeError(f"context.enter came too late: this activation of {cell.name} has ended")
+        return await cell.held().enter(cast("Manager", manager))
+
     async def save(self) -> None:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("save()")
@@ -171,6 +195,14 @@ class ActivationContext:
         check_not_fenced(self._cell)
         await self._cell.host.lease_watch.permit()
         check_not_fenced(self._cell)
+
+
+def caller_of(envelope: Envelope) -> Identity | None:
+    """Return the client that has sent a message."""
+    sink = envelope[SINK]
+    if isinstance(sink, Remembered):
+        sink = sink.first
+    return sink.caller if isinstance(sink, ClientSink) else None
 
 
 def open_transaction() -> Transaction | None:

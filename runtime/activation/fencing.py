@@ -9,12 +9,10 @@ cannot start, so it belongs to the node's next incarnation and needs no fencing.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ...actors.actor import Actor
 from ..flow.slices import SHORT, TASK, UPDATE, Job
-from .handler_tasks import tasks_by_cell
 from .ownership import FENCED
 
 if TYPE_CHECKING:
@@ -25,20 +23,17 @@ if TYPE_CHECKING:
 def fence_activations(host: Host) -> Job:
     """End a host's activations, and release their partitions. The gate must stay shut until the job has finished."""
     late = host.spawned_while_fencing = list["Cell"]()
-    tasks: Container[Cell] | None = None
     cost = 0
     for found in host.walk():
         for cell in _parents_first(found):
-            if tasks is None:
-                tasks = tasks_by_cell(host)
-            cost += _fence(cell, tasks)
-        if cost >= SHORT:  # costs are yielded together, because `tasks` is stale after a yield
+            cost += _fence(cell)
+        if cost >= SHORT:
             yield cost
-            tasks, cost = None, 0
+            cost = 0
     host.spawned_while_fencing = None
     for cell in late:
         if cell.is_registered:
-            _fence(cell, ())
+            _fence(cell)
     host.lingering.fenced()
     host.ownership.fenced()
 
@@ -53,8 +48,8 @@ def _parents_first(cell: Cell) -> Iterator[Cell]:
         yield cell
 
 
-def _fence(cell: Cell, tasks: Container[Cell]) -> int:
-    """End one activation, and return the cost. `tasks` holds the cells whose handlers have started tasks."""
+def _fence(cell: Cell) -> int:
+    """End one activation, and return the cost."""
     host, was_going = cell.host, cell.retiring is not None
     running = [envelope for envelope, *_ in cell.side_turns]
     if cell.current is not None:
@@ -73,7 +68,7 @@ def _fence(cell: Cell, tasks: Container[Cell]) -> int:
     if cell.task is not None or cell.side:
         if not was_going:  # a retiring cell is about to end anyway
             cell.cancel_turns()
-    elif cell in tasks or (cell.actor is not None and type(cell.actor).on_stop is not Actor.on_stop):
+    elif not cell.can_end_at_once:
         host.background(host.retire(cell))
     else:
         cell.actor = None

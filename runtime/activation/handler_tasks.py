@@ -1,253 +1,150 @@
-"""Finds the tasks that handlers have started, so that they can be cancelled with their activation.
+"""Tracks the tasks that handlers start, so that they end with their activation.
 
-A task inherits its creator's context, which holds the current turn. While a loop has few tasks, they are scanned when
-an activation ends.
+A task inherits its creator's context, which holds the current turn. From the first turn on a loop until its last node
+stops, the loop's task factory adds such tasks to `Cell.tasks`. It calls the application's factory, if there is one. A
+task that is constructed directly, as ``asyncio.Task(...)``, bypasses every factory: a rare *sweep* finds it, so it is
+cancelled late.
 
-With many tasks, a scan for each ending activation would take quadratic time. A `TaskIndex` then becomes the loop's task
-factory and records new tasks. It calls the application's factory, if there is one, and puts it back when the tasks are
-few again or a node stops. A task that is constructed directly, as ``asyncio.Task(...)``, bypasses every factory. An
-occasional *audit* finds those, so they are cancelled late.
+The factory also guards these tasks. asyncio lets `SystemExit` escape from any task and end the loop; here it is raised
+inside a `BaseExceptionGroup`, which ``except Exception`` does not catch and `blame` counts as the actor's failure. And
+a failed task that nothing awaits is logged, which asyncio does not do while the actor keeps it in an attribute.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 import gc
-import sys
 import weakref
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from itertools import chain, islice
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from ...actors.turn import Turn, current_turn, running_turn
+from ...actors.turn import current_turn, running_turn
 from ..flow.slices import CHECK, SHORT, Job, consume, run_slice
 
 if TYPE_CHECKING:
     from .cell import Cell
-    from .host import Host
 
 Task = asyncio.Task[Any]
 
-SCAN_MAX = 100
-"""The number of tasks on a loop above which they are indexed."""
-REGISTRY_MAX = 5000
-"""The same limit for all task objects of the process. A scan also passes finished tasks and those of other loops."""
-SPARSE_BYTES = 16 << 10
-"""The size of asyncio's set of tasks above which its empty slots slow a scan down."""
-INDEX_AT = 1000
-"""The number of tasks of turns at which the index starts although no activation ends, so that its start is short."""
-AUDIT_DELAY = 1.0
-"""Minimum seconds from the end of an activation to the audit."""
-AUDITS_PER_SECOND = 10_000
-"""Maximum tasks audited per second. With more tasks, audits run less often."""
+SWEEP_DELAY = 1.0
+"""Minimum seconds from the end of an activation to the sweep."""
+SWEPT_PER_SECOND = 5_000
+"""Maximum tasks swept per second. With more tasks, sweeps run less often."""
+UNAWAITED = 1.0
+"""Seconds after which the exception of a task is logged, unless something has retrieved it."""
+
+_ABSENT = ()
+"""A false default for `eager_start`. From Python 3.14, uvloop passes None for every task."""
 
 
-def tasks_by_cell(host: Host) -> Mapping[Cell, Collection[Task]]:
-    """Return the tasks that turns have started, by activation. The result is valid until other callbacks run."""
-    loop = host.loop
-    index = _index_of(loop)
-    if index is not None:
-        index.audit_later()
-        return index.by_cell
-    tasks, are_many = _candidates(host)
-    found: dict[Cell, list[Task]] = {}
+class HandlerTasks:
+    """One node's share in its loop's task factory, and its sweeps."""
+
+    def __init__(self) -> None:
+        """Start without a factory."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._factory: _Factory | None = None
+        self._timer: asyncio.Handle | None = None
+        self._delay = SWEEP_DELAY
+        self.reported: set[tuple[str, str]] = set()
+        """The actor classes and coroutines for which a cancelled task was logged."""
+
+    def install(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Make sure that the loop's factory tracks tasks, also after the application has set its own."""
+        installed: _Factory | None = getattr(loop.get_task_factory(), "ringcast", None)
+        if installed is None or installed is not self._factory:
+            has_missed = self._factory is not None
+            self._loop, self._factory = loop, installed or _Factory(loop)
+            self._factory.users += 1
+            if has_missed:
+                self._sweep_now()
+
+    def sweep_soon(self) -> None:
+        """Schedule a sweep, because an activation has ended."""
+        if self._timer is None and self._loop is not None:
+            self._timer = self._loop.call_later(self._delay, self._go_on, self._sweep(), context=contextvars.Context())
+
+    def close(self) -> None:
+        """Sweep a last time, and put the application's factory back unless another node needs this one."""
+        if self._factory is not None:
+            self._sweep_now()
+            self._factory.release()
+        self._loop = self._factory = None
+
+    def _sweep_now(self) -> None:
+        for _ in self._sweep():
+            pass
+
+    def _go_on(self, sweep: Job) -> None:
+        if self._loop is not None and not run_slice(sweep, SHORT):
+            self._loop.call_soon(self._go_on, sweep)
+
+    def _sweep(self) -> Job:
+        """Track the tasks that bypassed the factory, and cancel those whose activation has ended."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, tasks = None, list(asyncio.all_tasks(self._loop))
+        self._delay = max(SWEEP_DELAY, len(tasks) / SWEPT_PER_SECOND)
+        for task in consume(tasks):
+            yield CHECK
+            context = None if task.done() else _context_of(task)
+            if context is not None and (turn := context.get(current_turn)) is not None:
+                cell: Cell = turn[0]
+                if task not in (cell.tasks or ()) and not cell.host.owns(task):
+                    _track(cell, task)
+                    if not cell.is_registered or cell.actor is None or turn[1] < cell.first_turn:
+                        task.cancel()
+
+
+def cancel_tasks(cell: Cell) -> list[Task]:
+    """Cancel the tasks that an ending activation has started, and return them."""
+    host = cell.host
+    tracker = host.runners.handler_tasks
+    if not host.runners.is_closed:
+        tracker.install(host.loop)
+        tracker.sweep_soon()
+    tasks = [task for task in cell.tasks or () if task is not asyncio.current_task()]
     for task in tasks:
-        if (turn := _started_by(task)) is not None:
-            found.setdefault(turn[0], []).append(task)
-    if are_many:
-        with contextlib.suppress(NotImplementedError):  # simulated loops have no task factories
-            TaskIndex(loop).install(found)
-    return found
-
-
-def _candidates(host: Host) -> tuple[Iterable[Task], bool]:
-    """Return the unfinished tasks that turns may have started, and whether the loop has too many tasks to scan."""
-    loop, registry = host.loop, _registry()
-    if registry is not None and len(registry) <= SCAN_MAX:  # most are the node's own, which set operations remove
-        return _unfinished(loop, host.not_owned({ref() for ref in list(registry)})), False
-    unfinished = _unfinished(loop, _all_tasks(loop))
-    is_crowded = len(registry or ()) > REGISTRY_MAX
-    tasks = set(islice(unfinished, 0 if is_crowded else SCAN_MAX + 1))
-    if are_many := is_crowded or len(tasks) > SCAN_MAX:
-        turn_tasks: TurnTasks | None = getattr(loop.get_task_factory(), "turn_tasks", None)
-        tasks.update(unfinished if turn_tasks is None else turn_tasks.unfinished())
-    return host.not_owned(tasks), are_many
-
-
-def tasks_to_end(cell: Cell) -> list[Task]:
-    """Return the tasks that the turns of an ending activation have started."""
-    loop, running = cell.host.loop, asyncio.current_task()
-    tasks = [task for task in tasks_by_cell(cell.host).get(cell, ()) if task is not running]
-    if (index := _index_of(loop)) is not None:
-        index.last_turns[cell] = cell.number
+        name = getattr(task.get_coro(), "__qualname__", "?")
+        if not task.done() and (cell.kind.name, name) not in tracker.reported and not _is_actors_own(cell, task):
+            tracker.reported.add((cell.kind.name, name))
+            host.log.warning(
+                "a task ends with the actor that happened to start it",
+                actor=cell.name,
+                task=f"{task.get_name()} ({name})",
+                advice="if it belongs to a pool or cache that actors share, open that with Node(provide=…)",
+            )
+        task.cancel()
     return tasks
 
 
-def stop_indexing(loop: asyncio.AbstractEventLoop) -> None:
-    """Run a last audit and restore the loop's task factory. Other nodes on the loop index it again if they need to."""
-    if (index := _index_of(loop)) is not None:
-        for _ in index.audit():
-            pass
-        index.uninstall()
+def _is_actors_own(cell: Cell, task: Task) -> bool:
+    """Return whether a task runs code of the actor or of the runtime, or the actor keeps it in an attribute."""
+    coroutine: Any = task.get_coro()
+    frame = getattr(coroutine, "cr_frame", None)
+    if frame is None or frame.f_globals.get("__name__", "").startswith(("asyncio.", "ringcast.")):
+        return True
+    owner = coroutine.__qualname__.partition(".<locals>")[0]
+    classes = (base.__qualname__.partition(".<locals>")[0] for base in cell.kind.actor.cls.__mro__)
+    is_method = any(owner == name or owner.startswith(f"{name}.") for name in classes)
+    return is_method or any(value is task for value in getattr(cell.actor, "__dict__", {}).values())
 
 
-class TurnTasks:
-    """The tasks of turns that `ExitGuard` has created. An index starts from these instead of all tasks of the loop."""
-
-    def __init__(self) -> None:
-        """Start empty."""
-        self._tasks: set[weakref.ref[Task]] = set()
-        self._added = 0
-
-    def add(self, host: Host, task: Task) -> None:
-        """Record a new task, and start the index if they have become many."""
-        self._tasks.add(weakref.ref(task, self._tasks.discard))
-        self._added += 1
-        if self._added % INDEX_AT == 0 and len(self._tasks) >= INDEX_AT and _index_of(host.loop) is None:
-            tasks_by_cell(host)
-
-    def unfinished(self) -> Iterator[Task]:
-        """Return those that are not done."""
-        return (task for ref in list(self._tasks) if (task := ref()) is not None and not task.done())
+def _track(cell: Cell, task: Task) -> None:
+    if cell.tasks is None:
+        cell.tasks = {}
+    if task not in cell.tasks:  # the application's factory may lie between two of these
+        cell.tasks[task] = None
+        task.add_done_callback(partial(_forget, cell))
 
 
-class TaskIndex:
-    """A task factory that records the tasks which turns start. All nodes on a loop share one."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Wrap the loop's current factory."""
-        self.by_cell: dict[Cell, dict[Task, None]] = {}
-        self.last_turns: dict[Cell, int] = {}
-        """The number of the last turn of each activation that has ended since the previous audit."""
-        self._loop = loop
-        self._inner: Any = loop.get_task_factory()
-        self._timer: asyncio.Handle | None = None
-        self._delay = AUDIT_DELAY
-
-    def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, /, **options: Any) -> Task:
-        """Create a task as the loop would have, and record it if it inherits a turn."""
-        inner = self._inner
-        task: Task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
-        context = options.get("context")
-        turn = running_turn() if context is None else context.get(current_turn)
-        if turn is not None:
-            self._add(turn[0], task)
-        return task
-
-    def __getattr__(self, name: str) -> Any:
-        """Expose the wrapped factory's attributes, by which libraries recognise asyncio's eager factory."""
-        return getattr(self._inner, name)
-
-    def install(self, existing: Mapping[Cell, Iterable[Task]]) -> None:
-        """Become the loop's factory, starting with the result of a scan."""
-        self._loop.set_task_factory(self)
-        for cell, tasks in existing.items():
-            for task in tasks:
-                self._add(cell, task)
-        self.audit_later()
-
-    def uninstall(self) -> None:
-        """Put the wrapped factory back, unless the application has set another one meanwhile."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if _index_of(self._loop) is self:
-            self._loop.set_task_factory(self._inner)
-
-    def _add(self, cell: Cell, task: Task) -> None:
-        self.by_cell.setdefault(cell, {})[task] = None
-        task.add_done_callback(partial(self._discard, cell))
-
-    def _discard(self, cell: Cell, task: Task) -> None:
-        tasks = self.by_cell[cell]
-        del tasks[task]
-        if not tasks:
-            del self.by_cell[cell]
-
-    def audit_later(self) -> None:
-        """Schedule an audit, unless one is scheduled."""
-        if self._timer is None:
-            self._timer = self._loop.call_later(self._delay, self._begin_audit, context=contextvars.Context())
-
-    def _begin_audit(self) -> None:
-        self._timer = None
-        self._continue_audit(self.audit())
-
-    def _continue_audit(self, job: Job) -> None:
-        if not run_slice(job, SHORT):
-            self._loop.call_soon(self._continue_audit, job)
-
-    def audit(self) -> Job:
-        """Record the tasks that bypassed the factory, and cancel those whose activation has ended."""
-        ended, self.last_turns = self.last_turns, {}
-        count = 0
-        for task in _all_tasks(self._loop):
-            yield CHECK
-            if task is None or task.done() or task.get_loop() is not self._loop:
-                continue
-            count += 1
-            turn = _started_by(task)
-            if turn is not None and task not in self.by_cell.get(turn[0], ()):
-                cell: Cell = turn[0]
-                self._add(cell, task)
-                if not cell.is_registered or turn[1] <= self.last_turns.get(cell, ended.get(cell, 0)):
-                    task.cancel()
-        self._delay = max(AUDIT_DELAY, count / AUDITS_PER_SECOND)
-        if count <= SCAN_MAX and not self.last_turns:
-            self.uninstall()
-        while ended:  # these may be the last references, and freeing a cell takes time too
-            ended.popitem()
-            yield CHECK
-
-
-def _registry() -> set[weakref.ref[Task]] | None:
-    """Return asyncio's private set of all tasks, or None if it has none that is complete."""
-    names = vars(asyncio.tasks)
-    tasks = names.get("_scheduled_tasks", names.get("_all_tasks")) if sys.version_info < (3, 14) else None
-    if tasks is None or names.get("_eager_tasks"):
-        return None
-    registry: set[weakref.ref[Task]] = tasks.data
-    if len(registry) <= REGISTRY_MAX and registry.__sizeof__() > SPARSE_BYTES:
-        registry.difference_update(())  # shrinks the set's table, which keeps the size of the largest burst of tasks
-    return registry
-
-
-def _all_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Task | None]:
-    """Yield the loop's tasks, possibly among finished ones, those of other loops, and None.
-
-    Before Python 3.14, `asyncio.all_tasks` takes a microsecond per task. Copying its weak references is far faster.
-    """
-    if (registry := _registry()) is None:
-        yield from asyncio.all_tasks(loop)
-        return
-    # A few mostly tell whether there are many. `chain` starts iterating inside `set`, so no other thread runs between.
-    first: set[weakref.ref[Task]] = set(islice(chain(registry), 2 * SCAN_MAX))
-    yield from (ref() for ref in first)
-    if len(first) == 2 * SCAN_MAX:
-        yield from (ref() for ref in consume(list(registry)) if ref not in first)
-
-
-def _unfinished(loop: asyncio.AbstractEventLoop, tasks: Iterable[Task | None]) -> Iterator[Task]:
-    return (task for task in tasks if task is not None and not task.done() and task.get_loop() is loop)
-
-
-def _index_of(loop: asyncio.AbstractEventLoop) -> TaskIndex | None:
-    factory = loop.get_task_factory()
-    return factory if isinstance(factory, TaskIndex) else None
-
-
-def _started_by(task: Task) -> Turn | None:
-    """Return the turn that started a task; None for other tasks, including those that run turns themselves."""
-    context = _context_of(task)
-    turn = None if context is None else context.get(current_turn)
-    if turn is None:
-        return None
-    cell: Cell = turn[0]
-    side_turn = cell.side.get(turn[1]) if cell.side else None
-    return None if cell.host.owns(task) or (side_turn is not None and side_turn[1] is task) else turn
+def _forget(cell: Cell, task: Task) -> None:
+    assert cell.tasks is not None, "a task is tracked until it ends"
+    del cell.tasks[task]
+    cell.tasks = cell.tasks or None
 
 
 def _context_of(task: Task) -> contextvars.Context | None:
@@ -259,3 +156,127 @@ def _context_of(task: Task) -> contextvars.Context | None:
         if isinstance(held, contextvars.Context):
             return held
     return None
+
+
+class _Factory:
+    """The task factory that the nodes on one loop share."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.users = 0
+        self._loop = loop
+        self._inner = loop.get_task_factory()
+        self._create_task = _tracking(self._inner)
+        vars(self._create_task)["ringcast"] = self
+        loop.set_task_factory(self._create_task)
+
+    def release(self) -> None:
+        """Put the wrapped factory back after the last user, unless the application has set another one meanwhile."""
+        self.users -= 1
+        if not self.users and self._loop.get_task_factory() is self._create_task:
+            self._loop.set_task_factory(self._inner)
+
+
+def _tracking(inner: Any) -> Callable[..., Any]:
+    """Return a task factory. Every task pays for the call, and a function is the cheapest callable."""
+
+    def create_task(
+        loop: asyncio.AbstractEventLoop, coro: Any, /, context: Any = None, eager_start: Any = _ABSENT, **options: Any
+    ) -> Any:
+        turn = running_turn() if context is None else context.get(current_turn)
+        if turn is None and inner is None and not options and not eager_start:
+            return asyncio.Task(coro, loop=loop, context=context)
+        if turn is not None and type(coro) is CoroutineType:
+            coro = GuardedCoroutine(coro, turn[0], is_writing=not turn[2][0].options.read_only)
+        if context is not None:
+            options["context"] = context
+        if eager_start is not _ABSENT:
+            options["eager_start"] = eager_start
+        task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
+        if turn is not None:
+            _track(turn[0], task)
+        return task
+
+    return create_task if inner is None else _FactoryProxy(create_task, inner)
+
+
+class _FactoryProxy:
+    """A factory with the attributes of the one it wraps, by which libraries recognise asyncio's eager factory."""
+
+    def __init__(self, create_task: Callable[..., Any], inner: object) -> None:
+        self._create_task, self._inner = create_task, inner
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return self._create_task(*args, **options)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+
+class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
+    """A proxy for a task's coroutine. Unlike an ``async def`` wrapper, it keeps the task's repr and stack."""
+
+    __slots__ = ("_cell", "_coro", "_durable")
+
+    def __init__(self, coro: Any, cell: Cell, *, is_writing: bool) -> None:
+        """Wrap code of the actor in `cell`. A durable actor hears of each step that may change its state."""
+        self._coro = coro
+        self._cell = cell
+        self._durable = cell if cell.kind.is_durable and is_writing else None
+
+    def send(self, value: Any = None, /) -> Any:
+        """Run one step."""
+        if self._durable is not None:
+            self._durable.note_task_step()
+        try:
+            return self._coro.send(value)
+        except StopIteration:
+            raise
+        except SystemExit as error:
+            raise _grouped(error) from None
+        except Exception as error:
+            self._ended_by(error)
+            raise
+
+    __next__ = send  # pyright: ignore[reportAssignmentType]
+
+    def throw(self, *thrown: Any) -> Any:
+        """Run one step that begins with an exception."""
+        if self._durable is not None:
+            self._durable.note_task_step()
+        try:
+            return self._coro.throw(*thrown)
+        except SystemExit as error:
+            raise _grouped(error) from None
+        except Exception as error:
+            self._ended_by(error)
+            raise
+        finally:
+            del thrown  # its traceback refers to this frame
+
+    def _ended_by(self, error: Exception) -> None:
+        if not isinstance(error, StopIteration) and (task := asyncio.current_task()) is not None:
+            task.get_loop().call_later(UNAWAITED, _log_unawaited, self._cell, weakref.ref(task))
+
+    def close(self) -> None:
+        """Close the coroutine."""
+        self._coro.close()
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        """Return the iterator that ``await`` drives."""
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        """Show the frame and the name of the coroutine."""
+        return getattr(self._coro, name)
+
+
+def _grouped(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
+    return BaseExceptionGroup(f"a task of the actor raised SystemExit: {error}", [error])
+
+
+def _log_unawaited(cell: Any, failed: weakref.ref[asyncio.Task[Any]]) -> None:
+    task = failed()
+    if task is not None and getattr(task, "_log_traceback", False):  # asyncio's mark of an unretrieved exception
+        cell.host.log.error(
+            "a task of an actor failed, and nothing awaits it", actor=cell.name, exc_info=task.exception()
+        )

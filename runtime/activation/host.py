@@ -15,7 +15,7 @@ import math
 import random
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Container, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -38,7 +38,7 @@ from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .delivery import Delivery
 from .envelope import Envelope, Sink
-from .handler_tasks import stop_indexing, tasks_by_cell
+from .handlers import Invoke, call_handler
 from .idempotency import Remembered, forget_replies, make_room
 from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
@@ -51,7 +51,7 @@ from .runner import Runners
 from .streams import Outflow
 
 if TYPE_CHECKING:
-    from .interfaces import Lifecycle, Router, Shared
+    from .interfaces import Instrument, Lifecycle, Router, Shared
 
 T = TypeVar("T")
 
@@ -104,6 +104,10 @@ class Host:
         """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
         self.kinds = kinds
         self.runners = Runners()
+        self.invoke: Invoke = call_handler
+        """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
+        self.instrument: Instrument | None = None
+        """Set only while the node's timings are being sampled."""
         self.queues = QueueSearch()
         self.on_failure: Callable[[BaseException], None] | None = None
         """Stops the node after an internal error in work that runs in slices."""
@@ -330,10 +334,6 @@ class Host:
         """Return whether a task is one of this node's runners or background tasks."""
         return task in self.runners.tasks or task in self._background
 
-    def not_owned(self, tasks: set[T]) -> set[T]:
-        """Return the tasks for which `owns` is false."""
-        return tasks.difference(self.runners.tasks).difference(self._background)
-
     def _background_over(self, task: asyncio.Task[None]) -> None:
         self._background.pop(task, None)
         if self.ended is None or task.cancelled():
@@ -442,37 +442,24 @@ class Host:
         self, cells: Iterable[Cell], reason: str, is_due: Callable[[Cell], bool], slow: list[Cell] | None = None
     ) -> Job:
         """Retire the cells for which `is_due` holds. Add those that end only later to `slow`."""
-        tasks: Container[Cell] | None = None
         cost = 0
         for cell in cells:
             cost += CHECK
             if cell.is_registered and is_due(cell):
-                if tasks is None:
-                    tasks = tasks_by_cell(self)
                 cost += UPDATE * (1 + cell.waiting)
-                self.retire_now(cell, reason, tasks)
+                self.retire_now(cell, reason)
                 if cell.is_registered:
                     cost += TASK
                     if slow is not None:
                         slow.append(cell)
-            if cost >= SHORT:  # costs are yielded together, because `tasks` is stale after a yield
+            if cost >= SHORT:
                 yield cost
-                tasks, cost = None, 0
+                cost = 0
         yield cost
 
-    def retire_now(self, cell: Cell, reason: str, tasks: Container[Cell]) -> None:
-        """Retire an activation, synchronously if nothing is running and nothing must be awaited.
-
-        `tasks` holds the cells whose handlers started tasks. It is passed in so that one scan serves many cells.
-        """
-        if (
-            cell.task is None
-            and not cell.side
-            and cell.spawn_state is None
-            and not cell.children
-            and (cell.actor is None or type(cell.actor).on_stop is Actor.on_stop)
-            and cell not in tasks
-        ):
+    def retire_now(self, cell: Cell, reason: str) -> None:
+        """Retire an activation, synchronously if nothing is running and nothing must be awaited."""
+        if cell.task is None and not (cell.side or cell.spawn_state or cell.children) and cell.can_end_at_once:
             cell.retiring = reason
             cell.cancel_timers()
             self.remove(cell, reason)
@@ -513,7 +500,7 @@ class Host:
             current_turn.set((cell, cell.number, (cell.kind.hooks["on_stop"], (), None, None, 0, math.inf, (), None)))
             try:
                 async with asyncio.timeout(self.lifecycle.patience):
-                    await cell.run_on_stop(actor, reason)
+                    await cell.stop_actor(actor, reason)
             except (Exception, SystemExit, BaseExceptionGroup) as error:
                 self.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
             except asyncio.CancelledError:
@@ -664,6 +651,7 @@ class Host:
     def note_retired(self, cell: Cell) -> None:
         """Wake the callers of `retired`: an activation has ended, though its cell may remain."""
         self._retired.set()
+        self.runners.handler_tasks.sweep_soon()
         if (retired := self._retirements.pop(cell, None)) is not None:
             retired.set()
 
@@ -710,10 +698,7 @@ class Host:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        stop_indexing(self.loop)
-        if (guard := self.runners.exit_guard) is not None:
-            self.runners.exit_guard = None
-            guard.release()
+        self.runners.handler_tasks.close()
 
     # ---- for cells ---------------------------------------------------------------------------------
 

@@ -8,12 +8,14 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
     from ...actors.context import Timer
+    from ...actors.messages import Message
     from ...actors.placement import Placement
     from ...actors.props import Props
     from ...actors.ref import ActorRef
     from ...actors.reminders import Cron
     from ...actors.supervision import Restart
     from ...actors.turn import Turn
+    from .carry import Carry
     from .cell import Cell
     from .envelope import Envelope
     from .lease import LeaseWatch
@@ -27,9 +29,26 @@ class Router(Protocol):
     stopped: str | None
     """The reason why the node takes no calls; None while it runs."""
     lease_watch: LeaseWatch
+    carry: Carry | None
 
     def trace_of(self, turn: Turn) -> str:
         """Return the name of a turn's chain of calls, for logs."""
+        ...
+
+
+class Instrument(Protocol):
+    """Watches the message path while it is a host's `instrument`."""
+
+    def call_sent(self, class_name: str, call: Any, began: float) -> None:
+        """Note an ask that began at the monotonic time `began`. `call` is its future, or a tuple if it is answered."""
+        ...
+
+    def wrap_turn(self, cell: Cell, message: Message, running: Any) -> Any:
+        """Return the awaitable to run instead of a handler's coroutine, which has not started."""
+        ...
+
+    def save_began(self) -> Callable[[], None] | None:
+        """Note the start of a save. Return what to call at its end, if anything."""
         ...
 
 

@@ -28,6 +28,7 @@ from ...discovery.partitions.versions import HOSTING, is_agreed
 from ..flow.slices import CHECK, TASK, UPDATE, Job
 from .envelope import Envelope
 from .ownership import NOT_ADMITTED
+from .side_turns import SideTurns
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -88,12 +89,12 @@ class Lingering:
         self._changed(has_moved=True)
         return True
 
-    def _check(self, cell: Cell, _: object = None) -> None:
+    def _check(self, cell: Cell) -> None:
         """Retire a lingering actor, unless it has long work beside which it can answer."""
         if cell not in self._since:
             return
-        if self._may_stay and (task := side_work(cell, self._since[cell])) is not None:
-            task.add_done_callback(partial(self._check, cell))
+        if self._may_stay and cell.side and (turn := side_work(cell, self._since[cell])) is not None:
+            cell.side.when_ended(turn, partial(self._check, cell))
         else:
             cell.retire("moved")
             self._host.loop.call_later(self._host.move_seconds, self._hurry, cell, _has_long_work(cell))
@@ -157,7 +158,7 @@ class Lingering:
             if cell is not None and cell.partition == NOT_ADMITTED and cell.retiring is None:
                 if host.kinds.owner_or_none(cell.kind, key) != host.node_id:
                     cost += UPDATE * cell.waiting
-                    host.retire_now(cell, "moved", ())
+                    host.retire_now(cell, "moved")
                 elif cell.task is None:
                     cell.start()
                 cost += TASK
@@ -203,14 +204,14 @@ class Lingering:
         self._changed(has_moved=True)
 
 
-def side_work(cell: Cell, before: float = 0.0) -> asyncio.Task[None] | None:
-    """Return the task of some long work beside which an actor can answer calls.
+def side_work(cell: Cell, before: float = 0.0) -> int | None:
+    """Return the turn number of some long work beside which an actor can answer calls.
 
     A `read_only` call counts only if it began by the monotonic time `before`: on a busy actor there is always one.
     """
-    for envelope, task, since, blocks in cell.side_turns:
-        if _is_long(envelope) and not task.done() and (not blocks or since <= before):
-            return task
+    for turn, (envelope, _, since, blocks) in (cell.side or SideTurns()).items():
+        if _is_long(envelope) and (not blocks or since <= before):
+            return turn
     return None
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -23,7 +22,6 @@ from ..flow.queue_delay import LONG, QueueDelay
 from ..flow.refusals import crowded_out, mailbox_full
 from .envelope import Envelope, Sink
 from .mailbox import uncharge
-from .ownership import FENCED
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -54,8 +52,7 @@ def _was_cancelled(cell: Cell, task: asyncio.Task[Any], envelope: Envelope) -> b
         why = "was cancelled because its activation is ending"
     else:
         why = "was cancelled from outside: some code cancelled the reused task of an earlier turn"
-    if (sink := envelope[3]) is not None and cell.retiring != FENCED:  # `fence_activations` has answered already
-        sink.fail(envelope[4], cell.host.lost(cell, envelope, why))
+    cell.host.cut_short(cell, envelope, why)
     if cell.host.runners.is_closed:
         return False
     task.uncancel()  # later turns and the normal shutdown must still run
@@ -80,31 +77,6 @@ def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseEx
             node=cell.host.node_id,
         )
     return error
-
-
-async def bounded(cell: Cell, running: Coroutine[Any, Any, Any], envelope: Envelope) -> Any:
-    """Run a handler under its ``@handler(timeout=…)``.
-
-    Raises:
-        CallTimeout: If the timeout expired and the handler was cancelled.
-    """
-    limit = envelope[0].options.timeout
-    scope = asyncio.timeout(limit)
-    try:
-        async with scope:
-            return await running
-    except TimeoutError:
-        if not scope.expired():
-            raise
-        raise CallTimeout(
-            f"{cell.name}.{envelope[0].name} ran for its limit of {limit} s and was cancelled; raise "
-            f"@handler(timeout=…) or split the work",
-            certainty=MAYBE_EXECUTED,
-            actor=cell.name,
-            method=envelope[0].name,
-            node=cell.host.node_id,
-            place=f"cancelled after running for {limit} s on node {cell.host.node_id}",
-        ) from None
 
 
 def cancel_call(cell: Cell, sink: Sink, number: int, expired: bool) -> bool:
@@ -184,8 +156,8 @@ def _cancel_running(
         if task is cell.task:
             cell.cancelling = turn
             task.cancel()
-        else:
-            cell.cancel_side_turn(turn)
+        elif cell.side:
+            cell.side.cancel(turn)
 
 
 def _where(cell: Cell, what: str) -> str:
@@ -206,6 +178,14 @@ def _timeout(cell: Cell, message: Message, certainty: Certainty, place: str) -> 
         node=cell.host.node_id,
         place=place,
     )
+
+
+def cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
+    """Tell the caller, if there is one, that `Context.cancel` has ended its call."""
+    if (sink := envelope[3]) is not None:
+        name, method = cell.name, envelope[0].name
+        what = f"{name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
+        sink.fail(envelope[4], CallError(what, actor=name, method=method, node=cell.host.node_id))
 
 
 def stopped(cell: Cell, envelope: Envelope) -> CallError:

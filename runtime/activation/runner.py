@@ -22,12 +22,12 @@ from __future__ import annotations
 import asyncio
 import asyncio.tasks
 import types
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context
 from typing import Any, Final, cast
 
 from ...actors.turn import Turn, current_turn, set_turn
-from .exit_guard import ExitGuard
+from .handler_tasks import HandlerTasks
 
 SLICE = 0.003
 """Seconds that one drain may run before it yields to the loop."""
@@ -38,53 +38,66 @@ WHOLE_SLICES = 4
 PARKED_MAX = 1024
 """Maximum number of parked runners, 2 KB each. Beyond that, each suspended handler costs a new task."""
 
-Job = Callable[[], Coroutine[Any, Any, None]]
+Job = Callable[[], Awaitable[Any]]
 
-
-Step = Callable[[tuple[Turn, Any]], Any]
+Step = Callable[[tuple[Turn | None, Any]], Any]
 """Runs the first step of a turn; returns `DONE`, or the future that the handler yielded."""
 
 DONE: Final = object()
 """Yielded by a pump when a handler has returned. The result is in `Runner.value`."""
 
-swap_task = cast("Callable[[Any, Any], Any] | None", vars(asyncio.tasks).get("_swap_current_task"))
-"""Sets the loop's current task (or None) and returns the previous one. Available from Python 3.12."""
 
-RUNNING: Final = cast("dict[Any, Any]", vars(asyncio.tasks).get("_current_tasks"))
-"""The current task of each loop, for Python 3.11. Used directly: a wrapper would cost more than the swap."""
+def _swap_by_protocol(loop: Any, task: Any) -> Any:
+    """Set the loop's current task (or None) with asyncio's documented functions, and return the previous one."""
+    protocol: Any = asyncio.tasks
+    if (before := asyncio.current_task(loop)) is not None:
+        protocol._leave_task(loop, before)
+    if task is not None:
+        protocol._enter_task(loop, task)
+    return before
 
 
-class Suspended:
-    """An inline turn that has suspended. Await it to run the handler to its end."""
+RUNNING: Final = cast("dict[Any, Any] | None", vars(asyncio.tasks).get("_current_tasks"))
+"""The current task of each loop. On Python 3.11 it is used directly: a wrapper would cost more than the swap."""
 
-    __slots__ = ("_runner", "_yielded")
+swap_task = cast(
+    "Callable[[Any, Any], Any] | None",
+    vars(asyncio.tasks).get("_swap_current_task", _swap_by_protocol if RUNNING is None else None),
+)
+"""Sets the loop's current task (or None) and returns the previous one. None where `RUNNING` is used instead."""
 
-    def __init__(self, runner: Runner, yielded: Any) -> None:
-        """Wrap the runner's suspended pump and the value that it yielded."""
-        self._runner = runner
-        self._yielded = yielded
 
-    def __await__(self) -> Generator[Any, Any, Any]:
-        """Drive the pump until the handler returns."""
-        runner, yielded = self._runner, self._yielded
-        pump = runner.pump
-        try:
-            while yielded is not DONE:
-                try:
-                    sent = yield yielded
-                except GeneratorExit:
-                    pump.close()
-                    raise
-                except BaseException as error:
-                    yielded = pump.throw(error)
-                else:
-                    yielded = pump.send(sent)
-        except BaseException:
+@types.coroutine
+def resumed(steps: Any, yielded: Any, runner: Runner | None = None) -> Generator[Any, Any, Any]:
+    """Run a coroutine to its end that has already suspended with `yielded`, or else the pump of `runner`."""
+    try:
+        while yielded is not DONE:
+            try:
+                sent = yield yielded
+            except GeneratorExit:
+                steps.close()
+                raise
+            except BaseException as error:
+                yielded = steps.throw(error)
+            else:
+                yielded = steps.send(sent)
+    except StopIteration as stop:
+        return stop.value
+    except BaseException:
+        if runner is not None:
             runner.renew()
-            raise
-        value = runner.value
-        runner.value = None
-        return value
+        raise
+    assert runner is not None, "only a pump yields DONE"
+    value, runner.value = runner.value, None
+    return value
+
+
+async def raising(error: BaseException) -> Any:
+    """Raise the exception of an inline turn again, in its runner."""
+    try:
+        raise error
+    finally:
+        del error  # its traceback refers to this frame
 
 
 class Runner:
@@ -95,17 +108,19 @@ class Runner:
     pump: Generator[Any, Any, None]
     step: Step
 
-    def __init__(self, pool: Runners, job: Job) -> None:
-        """Start with a job, in the loop's next tick."""
+    def __init__(self, pool: Runners) -> None:
+        """Create a runner that can take a turn or a job at once."""
         self._pool = pool
-        self._job: Job | None = job
+        self._job: Job | None = None
         self._park: asyncio.Future[None] | None = None
         self.context = Context()
         self.run = self.context.run
         self.value: Any = None
         """The result of the last handler that the pump finished, until it is taken."""
         self.renew()
-        self.task: asyncio.Task[None] = asyncio.Task(self._live(), loop=pool.loop, context=self.context)
+        life = self._live()
+        life.send(None)  # a coroutine that has not started would miss a cancellation, and so would its inline turn
+        self.task: asyncio.Task[None] = asyncio.Task(life, loop=pool.loop, context=self.context)
         pool.tasks[self.task] = self
 
     def renew(self) -> None:
@@ -114,43 +129,33 @@ class Runner:
         self.step = self.pump.send
         self.pump.send(None)
 
-    @property
-    def is_woken(self) -> bool:
-        """Whether the parked runner is about to wake, because of a late cancellation of an earlier turn."""
-        return self._park is None or self._park.done()
-
     def give(self, job: Job) -> None:
-        """Wake a parked runner to run a job."""
-        assert self._park is not None, "only a parked runner takes a job"
+        """Wake an idle runner to run a job."""
         self._job = job
-        if not self._park.done():  # otherwise a stray cancellation is already waking it
+        if self._park is not None and not self._park.done():  # otherwise it is new, or a stray cancellation wakes it
             self._park.set_result(None)
 
     async def _live(self) -> None:
         pool = self._pool
+        idle: Awaitable[None] = asyncio.sleep(0)
         try:
             while True:
-                job, self._job = self._job, None
+                try:
+                    await idle
+                except asyncio.CancelledError:
+                    if self._job is None:  # a stray cancel, from a turn that is over
+                        pool.let_go(self)
+                        return
+                    self.task.uncancel()
+                    if pool.is_closed or self._park is None or not self._park.cancelled():
+                        self.task.cancel()  # cancelled after `give`: pass it on to the adopted turn
+                job, self._job, self._park = self._job, None, None
                 if job is not None:
                     await job()
                     del job  # it refers to the future that the turn first waited for
                     if not pool.take_back(self):
                         return
-                self._park = pool.loop.create_future()
-                try:
-                    await self._park
-                except asyncio.CancelledError:
-                    if pool.is_closed:
-                        return
-                    self.task.uncancel()
-                    if self._job is not None:
-                        if not self._park.cancelled():
-                            self.task.cancel()  # cancelled after `give`: pass it on to the adopted turn
-                    else:
-                        pool.let_go(self)  # a stray cancel, from a turn that is over
-                        return
-                finally:
-                    self._park = None
+                idle = self._park = pool.loop.create_future()
         finally:
             pool.tasks.pop(self.task, None)
             self.pump.close()  # break the reference cycle between pump and runner
@@ -166,51 +171,68 @@ class Runners:
         self.depth = 0
         self.parked: list[Runner] = []
         self.is_closed = False
-        self.exit_guard: ExitGuard | None = None
-        self.moved = _mover()
-
-    def renew(self) -> None:
-        """Replace `moved`, after an exception from a handler has ended its generator."""
-        self.moved = _mover()
+        self.handler_tasks = HandlerTasks()
 
     def share(self) -> float:
         """Return the seconds that one drain may run, given the number of busy runners."""
         busy = len(self.tasks) - len(self.parked)
         return SLICE if busy <= WHOLE_SLICES else max(SLICE * WHOLE_SLICES / busy, SLICE_LEAST)
 
-    def start(self, job: Job) -> Runner:
-        """Run a job in a parked or new runner, from the next loop iteration."""
+    def take(self) -> Runner:
+        """Return a parked or new runner. Give it a job, or begin a turn in it."""
         if self.parked:
-            runner = self.parked.pop()
-            runner.give(job)
-            return runner
-        if self.exit_guard is None and not self.is_closed:
-            self.exit_guard = ExitGuard.acquire(self.loop)
-        return Runner(self, job)
+            return self.parked.pop()
+        if not self.is_closed:
+            self.handler_tasks.install(self.loop)
+        return Runner(self)
 
-    def begin(self, runner: Runner, turn: Turn, running: Any) -> Any:
-        """Run a turn's first step inline, as `Cell.run_now` does; return the value that the pump yields."""
-        task, loop = runner.task, self.loop
-        if swap_task is not None:
-            caller = swap_task(loop, task)
+    def start(self, job: Job) -> Runner:
+        """Run a job in a runner, from the next loop iteration."""
+        runner = self.take()
+        runner.give(job)
+        return runner
+
+    def begin(self, runner: Runner, turn: Turn | None, running: Any) -> Awaitable[Any] | None:
+        """Run a turn's first step inline, with `runner` as the current task.
+
+        Returns:
+            None if the handler has returned, with its result in `runner.value`. Otherwise the rest of the turn, which
+            the runner must await; it raises if the first step did.
+        """
+        task, loop, tasks = runner.task, self.loop, RUNNING
+        if swap_task is not None or tasks is None:
+            caller = swap_task(loop, task)  # type: ignore[misc]
         else:
-            caller = RUNNING.get(loop)
-            RUNNING[loop] = task
+            caller = tasks.get(loop)
+            tasks[loop] = task
         self.depth += 1
         try:
-            return runner.run(runner.step, (turn, running))
+            yielded = runner.run(runner.step, (turn, running))
+        except BaseException as error:
+            runner.renew()
+            return raising(error)
         finally:
             self.depth -= 1
-            if swap_task is not None:
-                swap_task(loop, caller)
+            if swap_task is not None or tasks is None:
+                swap_task(loop, caller)  # type: ignore[misc]
             elif caller is None:
-                del RUNNING[loop]
+                del tasks[loop]
             else:
-                RUNNING[loop] = caller
+                tasks[loop] = caller
+        return None if yielded is DONE else resumed(runner.pump, yielded, runner)
+
+    def release(self, runner: Runner) -> Any:
+        """Take back the runner of an inline turn that has returned, and return the turn's result."""
+        value, runner.value = runner.value, None
+        if len(runner.context) > 1 or self.is_closed:
+            runner.give(_nothing)  # so that it ends
+        else:
+            self.parked.append(runner)
+        return value
 
     def take_back(self, runner: Runner) -> bool:
-        """Return a runner to the pool, unless it is dirty or the pool is full or closed; return whether it was kept."""
-        if len(runner.context) > 1 or self.is_closed or len(self.parked) >= PARKED_MAX:
+        """Park a runner after its job, unless it is dirty or cancelled, or the pool is full or closed."""
+        if len(runner.context) > 1 or runner.task.cancelling() or self.is_closed or len(self.parked) >= PARKED_MAX:
             return False
         self.parked.append(runner)
         return True
@@ -221,10 +243,6 @@ class Runners:
             if runner.context.get(current_turn) is not None:
                 runner.run(set_turn, None)
                 runner.renew()
-
-    def discard(self, runner: Runner) -> None:
-        """End a runner whose context an inline turn has left dirty."""
-        runner.give(_nothing)
 
     def let_go(self, runner: Runner) -> None:
         """Remove an exiting runner from the pool."""
@@ -237,20 +255,6 @@ class Runners:
         self.parked.clear()
         for task in list(self.tasks):
             task.cancel()
-
-
-def _mover() -> Callable[[Any], Any]:
-    """Return a function that runs a coroutine which never suspends, and returns its result."""
-    mover = cast("Generator[Any, Any, None]", _move())
-    mover.send(None)
-    return mover.send
-
-
-@types.coroutine
-def _move() -> Generator[Any, Any, None]:
-    running = yield
-    while True:
-        running = yield (yield from running)
 
 
 @types.coroutine

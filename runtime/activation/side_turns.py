@@ -1,8 +1,10 @@
-"""The side turns of one activation: its running `read_only` handlers, streams and reentrant calls."""
+"""The side turns of one activation: its running `read_only`, `background` and reentrant calls."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextvars import Context
 
 from .envelope import Envelope, Sink, key_of
 
@@ -19,10 +21,13 @@ class SideTurns(dict[int, SideTurn]):
     """The running side turns by turn number. Change it only with `add` and `remove`.
 
     Attributes:
-        blocking: The number of turns that an exclusive turn must wait for: all but streams.
+        blocking: The number of turns that an exclusive turn must wait for: all but streams and background calls.
+        background: The number of background calls.
     """
 
-    blocking = 0
+    blocking = background = 0
+    _watched: tuple[int, Callable[[], None]] | None = None
+    _cancelled: dict[int, bool] | None = None
     _unblocked: asyncio.Future[None] | None = None
     _timer: asyncio.TimerHandle | None = None
     _by_call: dict[object, int] | None = None
@@ -32,6 +37,7 @@ class SideTurns(dict[int, SideTurn]):
         """Record a turn that has started."""
         self[turn] = side_turn
         self.blocking += side_turn[3]
+        self.background += side_turn[0][0].options.background
         if self._by_call is not None:
             self._by_call[key_of(side_turn[0])] = turn
         elif len(self) == INDEX_AT:
@@ -39,15 +45,41 @@ class SideTurns(dict[int, SideTurn]):
 
     def remove(self, turn: int) -> None:
         """Forget a turn that has ended."""
-        envelope, _, _, blocks = self.pop(turn)
+        envelope, task, _, blocks = self.pop(turn)
         self.blocking -= blocks
         if self._by_call is not None and self._by_call.get(key := key_of(envelope)) == turn:
             del self._by_call[key]
-        if self._unblocked is not None and not self.blocking:
-            self._wake()
+        if self._cancelled:
+            self._cancelled.pop(turn, None)
+        self.background -= envelope[0].options.background
+        if not self.blocking:
+            self.wake()
+        if self._watched is not None and self._watched[0] == turn:
+            task.get_loop().call_soon(self._watched[1], context=Context())
+            self._watched = None
+
+    def when_ended(self, turn: int, callback: Callable[[], None]) -> None:
+        """Call `callback` soon after a running turn has ended. It replaces an earlier callback."""
+        self._watched = turn, callback
+
+    def cancel(self, turn: int, *, by_actor: bool = False) -> bool:
+        """Cancel a turn's task only once, so that its clean-up is not interrupted. Return False the second time."""
+        if self._cancelled is None:
+            self._cancelled = {}
+        if turn not in self or turn in self._cancelled:
+            return False
+        self._cancelled[turn] = by_actor
+        return self[turn][1].cancel()
+
+    def is_cancelled_by_actor(self, turn: int) -> bool:
+        """Return whether `Context.cancel` has cancelled a turn."""
+        return self._cancelled is not None and self._cancelled.get(turn, False)
 
     async def unblocked(self, *, is_timed: bool) -> None:
-        """Wait until the last blocking turn ends, or `NOTICE_DELAY` if timed. Only the cell's drain task may wait."""
+        """Wait until a turn ends and no blocking one is left, for `wake`, or for `NOTICE_DELAY` if timed.
+
+        Only the cell's drain task may wait.
+        """
         self._unblocked = asyncio.get_running_loop().create_future()
         if is_timed:
             self.limit_wait()
@@ -61,9 +93,10 @@ class SideTurns(dict[int, SideTurn]):
     def limit_wait(self) -> None:
         """Make a pending `unblocked` return within `NOTICE_DELAY`."""
         if self._unblocked is not None and self._timer is None:
-            self._timer = self._unblocked.get_loop().call_later(NOTICE_DELAY, self._wake)
+            self._timer = self._unblocked.get_loop().call_later(NOTICE_DELAY, self.wake)
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """End a pending `unblocked`."""
         if self._unblocked is not None and not self._unblocked.done():
             self._unblocked.set_result(None)
 

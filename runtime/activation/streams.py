@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
@@ -73,9 +74,9 @@ class Outflow:
         return True
 
 
-async def serve_stream(cell: Cell, envelope: Envelope) -> None:
-    """Run a streaming handler and send what it yields."""
-    message, args, kwargs, sink, number, deadline, _, _ = envelope
+async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[object, None]) -> None:
+    """Run the generator of a streaming handler, and send what it yields."""
+    message, _, _, sink, number, deadline, _, _ = envelope
     assert sink is not None
     # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
     limit = deadline.limit if isinstance(deadline, StreamDeadline) else max(deadline - monotonic(), 0.0)
@@ -87,7 +88,7 @@ async def serve_stream(cell: Cell, envelope: Envelope) -> None:
     flows = cell.host.outflows
     flows.setdefault(sink, {})[number] = outflow
     try:
-        async with aclosing(message.function(cell.actor, *args, **(kwargs or {}))) as items:  # type: ignore[misc]
+        async with aclosing(items):
             async for item in items:
                 if not await outflow.take(limit):
                     what = f"{cell.name}.{message.name}: the reader took no item for {limit:.1f} s, so it was ended"

@@ -19,6 +19,7 @@ from ...actors.naming import NAME_MAX
 from ...actors.ref import display, is_spawned
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.ring import check_key
+from ..activation.carry import CARRIED_MAX
 from ..codec.extensions import Code
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class CallFrame:
         ttl_ms: The timeout in milliseconds; None for a tell without one.
         sealed: The packed arguments.
         idempotency_key: See `using`.
+        carried: The packed values of the client's carried variables; see `Carry`.
     """
 
     number: int
@@ -58,6 +60,7 @@ class CallFrame:
     ttl_ms: int | None
     sealed: bytes
     idempotency_key: str | None
+    carried: str = ""
 
     def __str__(self) -> str:
         """Return the actor and method, for error messages."""
@@ -71,7 +74,7 @@ class CallFrame:
             CodecError: If the fields are malformed.
             TypeError: If the key has an unsupported type.
         """
-        match parts:
+        match parts if len(parts) != 8 else [*parts, ""]:
             case [
                 int() as number,
                 str() as class_name,
@@ -81,8 +84,10 @@ class CallFrame:
                 None | int() as ttl_ms,
                 bytes() as sealed,
                 None | str() as once,
+                str() as carried,
             ] if (
-                0 <= number < 1 << 63
+                len(carried) <= CARRIED_MAX
+                and 0 <= number < 1 << 63
                 and max(len(class_name), len(method)) <= NAME_MAX  # longer names cannot be sent between nodes
                 and max(len(node or ""), len(once or "")) <= TEXT_MAX
                 and (number == 0 if ttl_ms is None else 0 < ttl_ms <= TTL_MAX_MS)
@@ -90,7 +95,7 @@ class CallFrame:
             ):
                 check_key(key)
                 if _size_of(key) <= KEY_MAX:
-                    return cls(number, class_name, method, key, node, ttl_ms, sealed, once)
+                    return cls(number, class_name, method, key, node, ttl_ms, sealed, once, carried)
             case _:
                 pass
         raise CodecError(f"malformed CALL frame: {parts!r:.100}")

@@ -13,12 +13,13 @@ import math
 import os
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, overload
 
 from ringcast.clock import real_time
-from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
+from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
 
 from ...actors.actor import Actor
 from ...actors.keys import ActorKey, plain_key
@@ -33,12 +34,12 @@ from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
+from ..activation.carry import Carry, checked_variables
 from ..activation.host import Host
 from ..activation.kinds import Kind, Kinds
 from ..activation.lease import LeaseWatch
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
-from ..links.calls import Call, Parcel
 from ..logs.setup import set_up_logs
 from ..routing.deadlines import GATEWAY
 from ..routing.incoming import Incoming
@@ -79,6 +80,7 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         ask_timeout: float = 30.0,
         connect_timeout: float = 10.0,
         max_message_bytes: int = 16 << 20,
+        carry: Sequence[ContextVar[Any]] = (),
     ) -> None:
         """Configure a client. Connect it with `start` or ``async with``.
 
@@ -94,6 +96,7 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
             ask_timeout: Default timeout of an ask, in seconds.
             connect_timeout: Seconds that `start` may take to connect.
             max_message_bytes: Maximum message size. The node's limit applies if it is lower.
+            carry: Context variables whose values follow each call, to the nodes that carry one of the same name.
 
         Raises:
             ConfigError: If an option is invalid, or the credential or secret cannot be used.
@@ -126,6 +129,8 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = Host(me, router, self._kinds, self._make_codec(), self.dead_letters)
+        if variables := checked_variables("Client", carry):
+            router.carry = Carry(variables, host.codec)
         incoming = Incoming(me, host, router)
         router.host = router.routes.host = host
         router.routes.incoming = incoming
@@ -323,44 +328,15 @@ class _Router(Router):
             raise NodeStopped(self.stopped, certainty=NOT_SENT, method=message.name)
         return super().aim(ref, message)
 
-    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | tuple[Any]:
-        """Send an ask at once; see `Caller.ask`."""
-        return self._ask(ref, self._route(ref, message), message, args, kwargs, None)
-
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
         """Send a tell; see `Caller.tell`."""
         self.has_told = True
-        return self._tell(ref, self._route(ref, message), message, args, kwargs)
-
-    def _route(self, ref: ActorRef, message: Message) -> Route:
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
-            return self.aim(ref, message)
-        return route
-
-    def _parcel(
-        self,
-        route: Route,
-        message: Message,
-        number: int,
-        head: list[Any],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-    ) -> Parcel:
-        """Convert a REQUEST, REQUEST_X or TELL_X frame into a packed CALL."""
-        link, code = route.link, head[0]
-        assert link is not None
-        ttl = head[4][2] if code == wire.TELL_X else head[4]
-        once = head[6][6] if code == wire.REQUEST_X else None
-        try:
-            sealed = self.host.codec.pack([list(args), kwargs])
-        except CodecError:
-            raise self._cannot_travel(args, kwargs, route, message) from None
-        names = message.class_name, message.name
-        frame, buffers = link.pack_parts([wire.CALL, number, *names, route.key, route.node, ttl, sealed, once])
-        return Parcel(message, number, frame, buffers, None)
+            route = self.aim(ref, message)
+        return self._tell(ref, route, message, args, kwargs)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """Refuse, because only cluster members can watch actors.

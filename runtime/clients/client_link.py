@@ -23,6 +23,7 @@ from ...actors.messages import Message
 from ...actors.provided import lack, needs_of
 from ...actors.ref import display
 from ...security.identity import Identity
+from ..activation.carry import MARK
 from ..activation.kinds import Kind
 from ..codec.decoded_size import PART, weigh_slowly
 from ..flow.in_flight import LIGHT
@@ -385,19 +386,12 @@ class ClientLink(Link):
         self.gateway.review()
         router = self._router
         number = router.number = router.number + 1
-        call = RelayedCall(loop=self.loop)
-        call.number = number
-        call.deadline = _deadline(frame, message)
-        call.route = route
-        call.message = message
-        call.link = route.link
-        call.parcel = None
+        call = router.new_call(RelayedCall, route, message, number, _deadline(frame, message))
         call.client = self
         call.asked = asked
         call.has_answer = False
         call.size = len(frame.sealed) + LIGHT
         call.receipt = Receipt(call)
-        router.calls[number] = call
         self.under_way.add(call)
         self.account.add(call.size)
         self.budget.calls += 1
@@ -413,12 +407,11 @@ class ClientLink(Link):
             self.spend(seconds)
         # Idempotency keys are scoped by client name, so that no other client can fetch a stored reply.
         once = None if frame.idempotency_key is None else f"client {self.client.name}: {frame.idempotency_key}"
-        meta = [frame.sealed, self._packed, not asked, None, None, 0, once]
+        meta = [frame.sealed, self._packed, not asked, MARK + frame.carried if frame.carried else None, None, 0, once]
         names = frame.class_name, frame.method
         self._forward(
             call, route, [wire.FOR_CLIENT, number, *names, frame.key, frame.ttl_ms, router.routes.view_number, meta]
         )
-        router.deadlines.watch()
 
     def _forward(self, call: RelayedCall, route: Route, head: list[Any]) -> None:
         if route.link is None:

@@ -189,6 +189,7 @@ class Gateway:
             "max_message": limit,
             "in_flight": self.config.client_in_flight_bytes,
             "pledge": link.renewal_token,
+            "carry": True,
         }
         transport.write(framed(answer))
         room = hello.get("in_flight")

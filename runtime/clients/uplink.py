@@ -34,7 +34,8 @@ from ...discovery.transport.sockets import fail_fast
 from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ...security.tunnel import Tunnel
-from ..links.calls import Call, unencodable
+from ..activation.carry import MARK
+from ..links.calls import Call, cannot_travel, unencodable
 from ..links.link import Link
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
@@ -42,7 +43,9 @@ from ..transport.connection import Connection
 from ..transport.frames import framed
 
 if TYPE_CHECKING:
+    from ...actors.turn import ChainEntry
     from ..links.authorization import FrameFilter
+    from ..links.route import Route
     from ..routing.router import Router
     from .credentials import ClientCredentials
 
@@ -81,6 +84,8 @@ class GatewayLink(Link):
         """The address used to connect to the node."""
         self.renewal_token = ""
         """Proves to the node that this client owns the connection. Empty if the node does not support renewal."""
+        self.takes_carried = False
+        """Whether the node reads carried variables in a call, which those of earlier releases do not."""
         self.shown = b""
         """The client certificate presented on this connection."""
 
@@ -92,6 +97,28 @@ class GatewayLink(Link):
             f"a message of {size} bytes is larger than a client may send ({self.max_message} bytes): send less at "
             f"once, or raise NodeConfig(client_max_message_bytes=…) on the nodes and Client(max_message_bytes=…)"
         )
+
+    def pack_call(
+        self,
+        route: Route,
+        message: Message,
+        number: int,
+        limit: float | None,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any] | None,
+        chain: tuple[ChainEntry, ...],
+        trace: str | None,
+        once: str | None,
+    ) -> tuple[bytes, list[memoryview] | None]:
+        """Return a CALL frame, which has full names and sealed arguments; see `Outbound.pack_call`."""
+        codec, ttl = self.router.host.codec, None if limit is None else int(limit * 1000.0) or 1
+        try:
+            sealed = codec.pack([list(args), kwargs or {}])
+        except CodecError:
+            raise cannot_travel(codec, route, message, args, kwargs or {}) from None
+        carried = [trace.partition(MARK)[2]] if trace and self.takes_carried else []
+        names = message.class_name, message.name
+        return self.pack_parts([wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried])
 
     def _reserve(self) -> int:
         """Disable `Trickle`: a gateway returns credit when it forwards a call, not when the call is dequeued."""
@@ -345,6 +372,7 @@ class Uplink:
             self.gateway.peer = node
             self.gateway.address, self.gateway.shown = address, shown
             self.gateway.renewal_token = str(hello.get("pledge", ""))
+            self.gateway.takes_carried = hello.get("carry") is True
             connection.room = room
             self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message))
             self.log.debug("connected", node=node, address=address)

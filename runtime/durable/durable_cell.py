@@ -47,18 +47,17 @@ from ...actors.reminders import Schedule
 from ...actors.stored import Stored, declared_in
 from ...actors.turn import Turn, current_turn
 from ...discovery.partitions.groups import BUILT_IN
-from ..activation.cell import INLINE_DEPTH, NOT_NOW, SUSPENDED, Cell
+from ..activation.cell import NOT_NOW, SUSPENDED, Cell
 from ..activation.context import ActivationContext, open_transaction
 from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
-from ..activation.handler_tasks import tasks_by_cell
+from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
-from ..activation.outcomes import classify_error
 from ..activation.ownership import FENCED
-from ..activation.runner import DONE, Suspended
+from ..activation.runner import DONE, resumed
 from ..codec.unknown_fields import carrying
 from ..stores import Claimed, Reply, Write, Written
-from .inline_save import InlineSave, Raised
+from .inline_save import InlineSave
 from .node_store import KEEP_ROUND
 from .outbox import Outbox
 from .read_guard import ReadGuard
@@ -295,46 +294,27 @@ class DurableCell(Cell):
     # ---- turns -----------------------------------------------------------------------------------
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
-        """Start a turn inline like `Cell.run_now`, and save it without a task if the store supports that.
-
-        A turn that raises, suspends or has effects continues in the runner.
-        """
-        host, actor, runners = self.host, self.actor, self.host.runners
-        if (
-            actor is None
-            or self._is_stale
-            or self.has_unchecked_reads
-            or self.side is not None
-            or self.retiring is not None
-            or self.queue
-            or not runners.parked
-            or runners.depth >= INLINE_DEPTH
-            or now >= host.gate.until_monotonic
-        ):
+        """Start a turn inline like `Cell.run_now`, unless the state must first be loaded again or checked."""
+        if self._is_stale or (self.has_unchecked_reads and not envelope[0].is_side):
             return NOT_NOW
-        message = envelope[0]
-        if not message.is_transaction:  # a built-in actor's lookup
-            return super().run_now(envelope, now)
-        runner = runners.parked.pop()
-        self.task = runner.task
-        self.number = self.turn = number = self.number + 1
-        self.current = envelope
-        self.since = self.last_used = now
-        turn = self, number, envelope
-        transaction = self._begin_transaction(turn)
-        begun: Awaitable[Any]
-        try:
-            yielded = runners.begin(runner, turn, message.function(actor, *envelope[1]))  # type: ignore[misc]
-        except BaseException as error:
-            runner.renew()
-            begun = Raised(classify_error(self, message, error))
-        else:
-            if yielded is DONE and not (self.cancelling or transaction.has_effects or transaction.is_deleting):
-                ended = self._save_now(runner, actor, transaction.items)
-                if ended is not NOT_NOW:
-                    return ended
-            begun = Suspended(runner, yielded)
-        runner.give(partial(self._drain, begun))
+        return super().run_now(envelope, now)
+
+    def _open_inline(self, envelope: Envelope) -> Awaitable[Any]:
+        if envelope[0].is_side or not envelope[0].is_transaction:
+            return self._run_handler(envelope)
+        self._begin_transaction((self, self.turn, envelope))
+        return self.host.invoke(self, envelope)
+
+    def _finish(self, runner: Runner) -> Any:
+        """Save the turn without a task if the store supports that. A turn with effects continues in the runner."""
+        transaction = self.transaction
+        if transaction is None or self.actor is None:
+            return super()._finish(runner)
+        if not (self.cancelling or transaction.has_effects or transaction.is_deleting):
+            ended = self._save_now(runner, self.actor, transaction.items)
+            if ended is not NOT_NOW:
+                return ended
+        runner.give(partial(self._drain, resumed(runner.pump, DONE, runner)))
         return SUSPENDED
 
     def _save_now(self, runner: Runner, actor: Actor, items: ItemChanges) -> Any:
@@ -344,7 +324,7 @@ class DurableCell(Cell):
             The same as `run_now`; `NOT_NOW` if the runner must do the save.
         """
         begin = self.store.begin
-        if begin is None or runner.is_woken or len(self.last_saved) > SLICED_STATE:
+        if begin is None or runner.task.cancelling() or len(self.last_saved) > SLICED_STATE:
             return NOT_NOW
         try:
             state = self._packed(actor)  # type: ignore[arg-type]
@@ -356,11 +336,7 @@ class DurableCell(Cell):
             write = self._next_write(state, items) if has_changed or items or self._has_item_changes else None
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # the runner hits the same error and reports it
-        value, runner.value = runner.value, None
-        if len(runner.context) > 1:
-            self.host.runners.discard(runner)
-        else:
-            self.host.runners.parked.append(runner)
+        value = self.host.runners.release(runner)
         if write is None:
             self._finish_inline()
             return value
@@ -399,34 +375,29 @@ class DurableCell(Cell):
             self.reminders.written()
 
     def _finish_inline(self) -> None:
-        self.transaction = self.task = self.current = None
+        self.transaction = None
         self.reminders.saved()
-        if self.queue or self.retiring is not None or self.fault is not None:
-            self.start()
+        self._release()
 
-    async def _run_handler(self, envelope: Envelope) -> Any:
-        """Run any turn that was not started inline."""
-        message, args, kwargs, sink, *_ = envelope
-        options = message.options
-        if options.read_only:
+    def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
+        """Return the coroutine of a turn, with its transaction or its guard."""
+        message, _, _, sink, *_ = envelope
+        if message.options.background:  # each step is noted like that of a task, in case it changes the state
+            return GuardedCoroutine(super()._run_handler(envelope), self, is_writing=True)
+        if not message.is_transaction:  # a built-in actor's lookup
+            return super()._run_handler(envelope)
+        if message.options.read_only:
             if self.kind.name.startswith(BUILT_IN):
-                return await super()._run_handler(envelope)
+                return super()._run_handler(envelope)
             self._read_guard = self._read_guard or ReadGuard(self)
-            return await self._read_guard.run(super()._run_handler, envelope)
+            return self._read_guard.run(super()._run_handler, envelope)
         if isinstance(sink, Remembered):
-            return await self._once(sink, envelope)
+            return self._once(sink, envelope)
         if isinstance(sink, Delivery):
-            return await self._receive(sink, envelope)
+            return self._receive(sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
-            await self._tick(name, envelope)
-            return None
-        if kwargs or options.timeout is not None:
-            return await self._transact(super()._run_handler(envelope), envelope)
-        try:
-            running = message.function(self.actor, *args)  # type: ignore[misc]
-        except TypeError as error:
-            raise classify_error(self, message, error) from None
-        return await self._transact(running, envelope)
+            return self._tick(name, envelope)
+        return self._transact(super()._run_handler(envelope), envelope)
 
     async def _once(self, sink: Remembered, envelope: Envelope) -> Any:
         """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
@@ -627,6 +598,7 @@ class DurableCell(Cell):
         self.is_saving = True
         alarms, has_ticks = self.store.alarms, bool(self.reminders.ticks)
         alarms.store_requests += has_ticks
+        ended = None if first is not None or self.host.instrument is None else self.host.instrument.save_began()
         try:
             await self.store.write(write, first)
         except StoreError as error:
@@ -641,7 +613,14 @@ class DurableCell(Cell):
         finally:
             self.is_saving = False
             alarms.store_requests -= has_ticks
+            if ended is not None:
+                ended()
         self.version += 1
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the actor exists, and its state is known to match its row."""
+        return super().is_sound and not self._is_stale
 
     def note_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
@@ -718,8 +697,6 @@ class DurableCell(Cell):
     @property
     def has_background_work(self) -> bool:
         """Whether a background task may have changed the state since the last save."""
-        if self.host.loop.get_task_factory() is None:  # steps are not reported, as in a simulation
-            return self in tasks_by_cell(self.host)
         return self._background_ver >= self.version
 
     def snapshot(self) -> bytes | None:
@@ -911,6 +888,8 @@ class DurableCell(Cell):
             raise TypeError(
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
             )
+        if message.options.background:
+            raise TypeError(f"a reminder's tick is a transaction, so give it a handler that tells {message.name}")
         if not self.store.is_readable(self._row):
             raise TypeError(f"the key of {self.name} is too long for reminders: use a digest of it")
         codec = self.store.codec  # the store's codec never pickles

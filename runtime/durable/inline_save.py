@@ -7,7 +7,6 @@ If the write fails, its outcome is unknown, or the turn is cancelled, a runner h
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
 from ...actors.turn import set_turn
@@ -18,7 +17,7 @@ from ..stores.interfaces import settle
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
 
-__all__ = ["InlineSave", "Raised"]
+__all__ = ["InlineSave"]
 
 _COMMITTED = Outcome.COMMITTED  # looking up a member of an enum is slow
 
@@ -26,11 +25,22 @@ _COMMITTED = Outcome.COMMITTED  # looking up a member of an enum is slow
 class InlineSave:
     """One pending save, and the store's callback for it. It stands in for the cell's task, so the cell stays busy."""
 
-    __slots__ = ("_cell", "_has_runner", "_is_begun", "_is_cancelled", "_is_saved", "_state", "_value", "_write")
+    __slots__ = (
+        "_cell",
+        "_ended",
+        "_has_runner",
+        "_is_begun",
+        "_is_cancelled",
+        "_is_saved",
+        "_state",
+        "_value",
+        "_write",
+    )
 
     def __init__(self, cell: DurableCell, value: Any, write: Write, state: bytes) -> None:
         """Hold the handler's result `value` until the write of the encoded `state` has committed."""
         self._cell = cell
+        self._ended = None if cell.host.instrument is None else cell.host.instrument.save_began()
         self._value = value
         self._write = write
         self._state = state
@@ -46,6 +56,8 @@ class InlineSave:
     def __call__(self, written: Written | None, error: Exception | None, /) -> None:
         """Handle the store's result of the write."""
         cell = self._cell
+        if self._ended is not None:
+            self._ended()
         if self._is_cancelled or cell.host.runners.is_closed:
             return  # the next activation finds out whether the write was applied
         transaction, envelope = cell.transaction, cell.current
@@ -84,18 +96,3 @@ class InlineSave:
 
         self._has_runner = True
         cell.host.runners.start(lambda: cell._drain(finish()))
-
-
-class Raised:
-    """An awaitable that re-raises, in the runner, the exception of an inline turn."""
-
-    __slots__ = ("_error",)
-
-    def __init__(self, error: BaseException) -> None:
-        """Wrap the handler's exception."""
-        self._error = error
-
-    def __await__(self) -> Generator[Any, Any, Any]:
-        """Raise the handler's exception."""
-        raise self._error
-        yield

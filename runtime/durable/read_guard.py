@@ -39,7 +39,7 @@ class ReadGuard:
         self._steps: dict[str, int] = {}
         """The number of steps that each handler has taken."""
 
-    async def run(self, handle: Callable[[Envelope], Coroutine[Any, Any, Any]], envelope: Envelope) -> Any:
+    async def run(self, handle: Callable[[Envelope], Any], envelope: Envelope) -> Any:
         """Return the result of `handle`, or raise `RuntimeError` if it changed the state."""
         message = envelope[0]
         turn = _WatchedTurn(self, message.name)

@@ -12,13 +12,14 @@ import weakref
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError
+from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError, CodecError
 
 from ...actors.messages import Message
 from ..codec.exceptions import error_from_wire
 from ..transport.frames import PIECE_BYTES
 
 if TYPE_CHECKING:
+    from ..codec.codec import Codec
     from .link import Link
     from .route import Route
 
@@ -114,13 +115,13 @@ class Call(asyncio.Future[Any]):
         return None
 
     @property
-    def _is_resent_write(self) -> bool:
-        return isinstance(self.parcel, Parcel) and self.parcel.is_again and not self.message.options.read_only
+    def _is_resent(self) -> bool:
+        return isinstance(self.parcel, Parcel) and self.parcel.is_again
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the caller."""
         if not self.done():
-            if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent_write:
+            if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent:
                 error = copy.copy(error)  # other calls may share it
                 error.args, error.certainty = (f"{error.args[0]}; an earlier attempt was sent",), MAYBE_EXECUTED
             self.route.kind.count_error(error)
@@ -175,6 +176,12 @@ class StreamCall(Call):
 def size_of(frame: bytes, buffers: list[memoryview] | None) -> int:
     """Return the bytes of a packed frame and its out-of-band buffers."""
     return len(frame) + sum(buffer.nbytes for buffer in buffers) if buffers else len(frame)
+
+
+def cannot_travel(codec: Codec, route: Route, message: Message, args: Any, kwargs: dict[str, Any]) -> CodecError:
+    """Return an error that names the unencodable argument, the actor and the method."""
+    error = codec.explain_arguments(args, kwargs)
+    return CodecError(f"{route.name}.{message.name} was not called: {error}", error.path)
 
 
 def unencodable(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:

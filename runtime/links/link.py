@@ -7,7 +7,6 @@ does the sending.
 
 from __future__ import annotations
 
-import itertools
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -92,7 +91,8 @@ class Link(Outbound):
         self.log = get_logger("ringcast").bind(node=node_id, peer=peer)
         self._connect = connect
         self._learn = learn
-        self._inline_until = 0.0
+        self._read_at = 0.0
+        """The monotonic time at which the batch that is being received began."""
 
     # ---- the connection --------------------------------------------------------------------------
 
@@ -231,162 +231,63 @@ class Link(Outbound):
     # ---- receiving -----------------------------------------------------------------------------
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Dispatch a batch of received frames.
-
-        This is the hot path. Replies, asks and tells are handled inline to save a function call per frame.
-        """
-        calls = self.router.calls
-        codec = self.codec
-        connection = self.connection
-        is_large = connection is not None and connection.batch_bytes > SMALL_BATCH
-        if calls and not is_large and self.frame_filter is None:  # fast path for a run of replies
-            frames = iter(frames)
-            for frame in frames:
-                if frame[0] != REPLY or codec.failure is not None:
-                    frames = itertools.chain((frame,), frames)
-                    break
-                self.received += 1
-                call = calls.pop(frame[1], None)
-                if call is not None and not call.done():
-                    call.set_result(frame[2])
-            else:
-                return
-        messages = self.messages
-        account = self.account
-        light = account.light
-        cancelled = self.cancelled
-        if is_large:
+        """Dispatch a batch of received frames. Messages for running actors are handled here, the rest in `Incoming`."""
+        calls, codec, account = self.router.calls, self.codec, self.account
+        if self.connection is not None and self.connection.batch_bytes > SMALL_BATCH:
             frames = self._measured(frames)
         if account.is_held:
             frames = self._lent(frames)
         elif self.frame_filter is not None:
             frames = self.frame_filter(frames)
-        now = monotonic()
-        self._inline_until = now + SLICE
-        if cancelled:
+        now = self._read_at = monotonic()
+        if self.cancelled:
             self.incoming.forget_old_cancels(self, now)
-        count = grouped = large_count = 0
-        cell: Cell | None
-        filled: Cell | None = None
-        group: list[Envelope] = []  # messages for the cell `filled`, enqueued together
-        # Consecutive messages usually have the same target. To skip the lookups, cache the frame code, message number,
-        # key and message of the last entry in `group`.
-        last_code: Any = _NO_CODE
-        last_number = last_key = None
-        last_message: Any = None
-        try:
-            for frame in frames:
-                code = frame[0]
-                if code == last_code:
-                    if code == TELL:
-                        if frame[1] == last_number and frame[2] == last_key and codec.failure is None:
-                            args = (frame[4],) if len(frame) == 5 else frame[4:]
-                            group.append((last_message, args, None, None, 0, _FOREVER, light, None))
-                            continue
-                    elif frame[2] == last_number and frame[3] == last_key and codec.failure is None:
-                        number, deadline = frame[1], now + frame[4] * 0.001
-                        if type(number) is not int or type(deadline) is not float:
-                            raise CodecError(_NO_REQUEST)
-                        group.append((last_message, frame[6:], None, self, number, deadline, light, None))
-                        continue
-                if codec.failure is None:
-                    if code == REPLY:
-                        count += 1
-                        call = calls.pop(frame[1], None)
-                        if call is not None and not call.done():
-                            call.set_result(frame[2])
-                        continue
-                    if code == REQUEST:
-                        kind, message = messages[frame[2]]
-                        cell = kind.cells.get(frame[3])
-                        if not (cell is None or message.function is None or (cancelled and frame[1] in cancelled)):
-                            if is_large or (cell.task is None and cell.since != now and message.may_begin):
-                                if filled is not None:
-                                    grouped += self._fill(filled, group)
-                                    filled, last_code = None, _NO_CODE
-                                count += 1
-                                self._request(cell, message, frame, now, count + grouped == 1)
-                                continue
-                            number, deadline = frame[1], now + frame[4] * 0.001
-                            if type(number) is not int or type(deadline) is not float:
-                                raise CodecError(_NO_REQUEST)
-                            if cell is not filled:
-                                if filled is not None:
-                                    grouped += self._fill(filled, group)
-                                filled, last_code = cell, _NO_CODE
-                            if not cancelled:
-                                last_code, last_message, last_number, last_key = code, message, frame[2], frame[3]
-                            group.append((message, frame[6:], None, self, number, deadline, light, None))
-                            continue
-                    elif code == TELL:
-                        kind, message = messages[frame[1]]
-                        cell = kind.cells.get(frame[2])
-                        if not (cell is None or message.function is None):
-                            if cell is not filled:
-                                if filled is not None:
-                                    grouped += self._fill(filled, group)
-                                filled, last_code = cell, _NO_CODE
-                            chain = light
-                            if not is_large:
-                                last_code, last_message, last_number, last_key = code, message, frame[1], frame[2]
-                            elif self._size:
-                                chain = account.chain((), self._size)
-                                account.add(chain.weight)
-                                large_count += 1
-                            group.append((message, frame[4:], None, None, 0, _FOREVER, chain, None))
-                            continue
-                if filled is not None:
-                    grouped += self._fill(filled, group)
-                    filled, last_code = None, _NO_CODE
-                count += 1
-                if codec.failure is not None:
-                    self._undecodable(frame)
-                elif code in (REQUEST, TELL):
-                    kind, message = messages[frame[2] if code == REQUEST else frame[1]]
+        for frame in frames:
+            self.received += 1
+            code = frame[0]
+            if codec.failure is not None:
+                self._undecodable(frame)
+            elif code == REPLY:
+                call = calls.pop(frame[1], None)
+                if call is not None and not call.done():
+                    call.set_result(frame[2])
+            elif code == REQUEST:
+                number, deadline = frame[1], now + frame[4] * 0.001
+                if type(number) is not int or type(deadline) is not float:
+                    raise CodecError("a request with an invalid number or timeout")
+                kind, message = self.messages[frame[2]]
+                cell = kind.cells.get(frame[3])
+                if cell is None or message.function is None or number in self.cancelled:
                     self.incoming.message(self, kind, message, frame)
                 else:
-                    self._receive_rare(code, frame)
-        finally:
-            if filled is not None:
-                grouped += self._fill(filled, group)
-            self.received += count + grouped
-            if grouped > large_count:
-                account.add((grouped - large_count) * LIGHT)
+                    chain = self.weigh(()) if self._size else account.light
+                    self.deliver(cell, (message, frame[6:], None, self, number, deadline, chain, None))
+            elif code == TELL:
+                kind, message = self.messages[frame[1]]
+                cell = kind.cells.get(frame[2])
+                if cell is None or message.function is None:
+                    self.incoming.message(self, kind, message, frame)
+                else:
+                    chain = self.weigh(()) if self._size else account.light
+                    account.add(chain.weight)
+                    cell.accept_remote((message, frame[4:], None, None, 0, _FOREVER, chain, None), self)
+            else:
+                self._receive_other(code, frame)
 
-    def _fill(self, cell: Cell, group: list[Envelope]) -> int:
-        """Move a run of messages for one actor into its mailbox, and return their number."""
-        cell.accept_many(group, self)
-        count = len(group)
-        group.clear()
-        return count
+    def deliver(self, cell: Cell, envelope: Envelope) -> None:
+        """Start an ask of this read inline if the actor is idle and the time slice is not used up; otherwise queue it.
 
-    def _request(self, cell: Cell, message: Message, frame: list[Any], now: float, is_first: bool) -> None:
-        """Run a request inline if the actor is idle and the time slice is not used up; otherwise enqueue it.
-
-        The first request of a batch skips the time check. Later requests in the batch for the same actor are enqueued,
-        because draining many at once is cheaper than running each inline.
+        Later asks of the read for the same actor are queued, because draining many is cheaper than starting each.
         """
-        number, deadline = frame[1], now + frame[4] * 0.001
-        if type(number) is not int or type(deadline) is not float:
-            raise CodecError(_NO_REQUEST)
-        chain = self.account.chain((), self._size) if self._size else self.account.light
-        envelope: Envelope = (message, frame[6:], None, self, number, deadline, chain, None)
-        is_idle = cell.task is None and cell.since != now and message.may_begin
-        if is_idle and (is_first or monotonic() < self._inline_until):
-            try:
-                value = cell.run_now(envelope, now)
-            except KeyboardInterrupt:
-                raise
-            except BaseException as error:
-                cell.owe(self, message)
-                self.fail(number, error)
-                return
+        message, now = envelope[0], self._read_at
+        if cell.task is None and cell.since != now and message.may_begin and monotonic() < now + SLICE:
+            value = cell.run_now(envelope, now)
             if value is not NOT_NOW:
                 cell.owe(self, message)
                 if value is not SUSPENDED:
-                    self.reply(number, value)
+                    self.reply(envelope[4], value)
                 return
-        chain.account.add(chain.weight)
+        self.account.add(envelope[6].weight)  # type: ignore[attr-defined]  # a peer's message has a `Weighed` chain
         cell.accept_remote(envelope, self)
 
     def _measured(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
@@ -409,7 +310,7 @@ class Link(Outbound):
 
     def weigh(self, chain: tuple[Any, ...]) -> Weighed:
         """Return the call chain of the message being received, tagged with the message's size."""
-        return self.account.chain(chain, self._size or LIGHT)
+        return self.account.chain(chain, self._size or LIGHT) if chain or self._size else self.account.light
 
     def _lent(self, frames: Iterable[list[Any]]) -> Iterator[list[Any]]:
         """Deliver messages singly while the peer is held back (see `Mailbox.accept_lent`). Yield other frames."""
@@ -455,9 +356,12 @@ class Link(Outbound):
             return
         self.receive((frame,))
 
-    def _receive_rare(self, code: int, frame: list[Any]) -> None:
+    def _receive_other(self, code: int, frame: list[Any]) -> None:
         calls = self.router.calls
         match code:
+            case wire.REQUEST_X | wire.TELL_X:
+                kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]
+                self.incoming.message(self, kind, message, frame)
             case wire.GRANT:
                 self._is_granted = True
                 kind, _ = self.messages[frame[1]]
@@ -469,9 +373,6 @@ class Link(Outbound):
             case wire.BULK:
                 assert self.connection is not None
                 self.connection.expect(frame[1], frame[2])
-            case wire.REQUEST_X | wire.TELL_X:
-                kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]
-                self.incoming.message(self, kind, message, frame)
             case wire.ERROR:
                 call = calls.pop(frame[1], None)
                 if call is not None:
@@ -563,8 +464,4 @@ class Link(Outbound):
 
 
 _FOREVER = float("inf")
-_NO_CODE = object()
-"""A sentinel that differs from any frame code a peer can send."""
-
-_NO_REQUEST = "a request with an invalid number or timeout"
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X, wire.FOR_CLIENT})

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
 from ...actors.messages import Message
+from ...actors.turn import ChainEntry
 from ...discovery.lease_gate import boot_time
 from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
@@ -22,9 +23,9 @@ from ..codec.record_lists import CompactFrame
 from ..codec.segments import lengths_of
 from ..flow.in_flight import Account
 from ..transport import frames as wire
-from ..transport.frames import REPLY  # a module global is faster to look up, and each reply needs it
+from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
-from .calls import PLAIN, Parcel, size_of, unencodable
+from .calls import PLAIN, Parcel, cannot_travel, size_of, unencodable
 
 if TYPE_CHECKING:
     from ..transport.connection import Connection
@@ -143,6 +144,43 @@ class Outbound:
         raise AssertionError("implemented by Link")
 
     # ---- sending -------------------------------------------------------------------------------
+
+    def pack_call(
+        self,
+        route: Route,
+        message: Message,
+        number: int,
+        limit: float | None,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any] | None,
+        chain: tuple[ChainEntry, ...],
+        trace: str | None,
+        once: str | None,
+    ) -> tuple[bytes, list[memoryview] | None]:
+        """Return the frame of an ask, or of a tell if `number` is 0, and its large buffers.
+
+        Raises:
+            CodecError: If an argument cannot be encoded. The error names it.
+        """
+        ttl, view = None if limit is None else int(limit * 1000.0) or 1, self.router.routes.view_number
+        if not number:
+            head = [wire.TELL_X, message.number, route.key, view, [[*args], kwargs or {}, ttl, trace, 0]]
+        elif kwargs or trace is not None or once is not None or message.streams:
+            rest = [[*args], kwargs or {}, [*map(list, chain)] if chain else [], trace, None, 0, once]
+            head = [wire.REQUEST_X, number, message.number, route.key, ttl, view, rest]
+        else:
+            head = [REQUEST, number, message.number, route.key, ttl, view, *args]
+        values = (*args, *kwargs.values()) if kwargs else args
+        try:
+            pack = self.pack
+            for value in values:
+                if type(value) not in PLAIN:
+                    if type(value) is not list or head[0] != REQUEST:
+                        return self.pack_parts(head, values)
+                    pack = self.pack_lists
+            return pack(head), None
+        except CodecError:
+            raise cannot_travel(self.router.host.codec, route, message, args, kwargs or {}) from None
 
     def send(self, message: Message, frame: bytes) -> None:
         """Send a packed frame, preceded by the definition of `message` on first use."""

@@ -266,8 +266,10 @@ class Peers:
 
     def _close_link(self, link: Link) -> None:
         self._lingering.pop(link, None)
-        if link.connection is not None:
-            link.down(link.connection, "the node has left the cluster or was lost")
+        if (connection := link.connection) is not None:
+            link.down(connection, why := "the node has left the cluster or was lost")
+            if connection.transport is not None and connection.transport.get_write_buffer_size():
+                connection.abort(why)  # nobody will read the rest
         else:
             self._routes.peer_gone(link)
 

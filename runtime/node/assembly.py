@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from functools import partial, reduce
+from typing import Any
 
 from ringcast.errors import ConfigError
 
@@ -14,9 +16,11 @@ from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, HOST, ROLE
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
 from ...security.variables import variable
+from ..activation.carry import Carry
 from ..activation.host import Host
 from ..activation.kinds import Kinds
 from ..activation.lease import LeaseWatch
+from ..activation.middleware import Middleware, around
 from ..activation.ownership import Ownership
 from ..clients.gateway import Gateway
 from ..codec.codec import Codec
@@ -140,6 +144,14 @@ class Parts:
         self.features |= self.tasks.features | ({} if self.trust.is_limited else {BATCHES: ""})
         self.features[ROLE] = CALLER if options.hosts == () and config.task_slots == 0 else HOST
         lease_watch.refused += [ownership, routes, self.peers]
+
+    def wrap_turns(self, variables: Sequence[ContextVar[Any]], middleware: Sequence[Middleware]) -> None:
+        """Run each handler inside the application's middleware, and that with the carried variables set."""
+        host = self.host
+        host.invoke = reduce(around, reversed(middleware), host.invoke)
+        if variables:
+            self.router.carry = carry = Carry(variables, self.incoming.seals._codec)
+            host.invoke = carry.around(host.invoke)
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:
         """Give the parts the event loop on which the node starts."""

@@ -14,6 +14,7 @@ import socket
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Never, NoReturn, Self, TypeVar, cast
 
@@ -45,7 +46,9 @@ from ...security.audit import check_audit_log
 from ...security.channels import CLIENTS, CONTROL, LINKS
 from ...security.material import Certificates
 from ...security.secret import Where
+from ..activation.carry import checked_variables
 from ..activation.kinds import hosting_features
+from ..activation.middleware import Middleware, checked_middleware
 from ..config import NodeConfig
 from ..durable.early_release import release_idle
 from ..flow.dead_letters import DeadLetters
@@ -126,6 +129,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         http: str | None = None,
         http_token: str | os.PathLike[str] | None = None,
         provide: Mapping[Any, Callable[[], object]] | None = None,
+        carry: Sequence[ContextVar[Any]] = (),
+        middleware: Sequence[Middleware] = (),
         **unknown: Never,
     ) -> None:
         """Configure a node. Start it with ``async with`` or `start`.
@@ -167,6 +172,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             provide: For each type that actors declare with `provided`, a function without arguments that makes the
                 value. It may be async, and may return a context manager. The node opens them in order before it joins,
                 and closes them in reverse after its last actor. It hosts only classes whose needs it provides.
+            carry: Context variables whose values follow asks, tells and streams into their handlers, and appear in
+                `Context.log`. They are matched by name, and may take 900 bytes together. Clients can set them too.
+            middleware: Functions ``async def f(call, proceed)`` that run around each of the application's handlers on
+                this node, the first outermost. ``await proceed()`` gives the result; see `Call`.
             unknown: Any other keyword raises `ConfigError`.
 
         Raises:
@@ -174,7 +183,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         """
         for option in unknown:
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
-            more = "data_dir, expect, bootstrap, split_brain, http, http_token, provide"
+            more = "data_dir, expect, bootstrap, split_brain, http, http_token, provide, carry, middleware"
             raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}")
         if config is not None and not isinstance(config, NodeConfig):
             raise ConfigError(f"config={config!r}: it takes a NodeConfig(…)")
@@ -183,6 +192,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         set_up_logs()
         check_audit_log()
         self._authorize = authorize
+        self._carry, self._middleware = checked_variables("Node", carry), checked_middleware(middleware)
         self._provide = checked_providers({} if provide is None else provide)
         self._options = options(
             cluster,
@@ -252,6 +262,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             parts.features |= self._http.features
         parts.features |= {provider_feature(name): "" for name in self._provide}
         self._providers = Providers(self._provide, self.id, lambda: self._loop.call_soon(self._provider_lost))
+        parts.wrap_turns(self._carry, self._middleware)
         self._host = host = parts.host
         host.kinds.provided = self._providers.values
         self._kinds, self._spawner = host.kinds, parts.lifecycle.spawner

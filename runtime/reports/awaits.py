@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from ..activation.handler_tasks import tasks_by_cell
+from ..activation.runner import resumed
 from ..links.calls import Call
 from ..routing.node_calls import SYSTEM
 from .frames import is_application, place_of
@@ -29,9 +29,7 @@ def activities(cell: Cell) -> list[Activity]:
     if cell.current is not None and cell.is_saving:
         turns.append((cell.current[0].name, cell.since, "the save of its state"))
     elif cell.current is not None and cell.task is not None:
-        runner = cell.host.runners.tasks.get(cell.task)
-        line = _line(runner and runner.pump) or _line(cell.task.get_coro())  # an inline turn is inside the pump
-        turns.append((cell.current[0].name, cell.since, line))
+        turns.append((cell.current[0].name, cell.since, _line(_running_task(cell).get_coro())))
     for envelope, task, since, _ in list(cell.side_turns)[:LISTED_MAX]:
         turns.append((envelope[0].name, since, _line(task.get_coro())))
     return [{"method": method, "seconds": round(now - since, 3), "at": at} for method, since, at in turns]
@@ -41,8 +39,8 @@ def awaited(cell: Cell) -> list[Awaited]:
     """Return the asks that an actor's turns wait for, directly or in tasks that they started, oldest first."""
     if cell.current is None and not cell.side:
         return []
-    calls = _calls([cell.task, *(task for _, task, _, _ in cell.side_turns)])
-    calls = calls or _calls(list(tasks_by_cell(cell.host).get(cell, ())))  # a task group, or `asyncio.wait`
+    calls = _calls([_running_task(cell), *(task for _, task, _, _ in cell.side_turns)])
+    calls = calls or _calls(list(cell.tasks or ()))  # a task group, or `asyncio.wait`
     host = cell.host
     found: list[Awaited] = []
     for call in sorted(calls, key=lambda call: call.number)[:LISTED_MAX]:
@@ -50,6 +48,13 @@ def awaited(cell: Cell) -> list[Awaited]:
         known = node if node in host.kinds.members else None
         found.append({"actor": call.route.name, "method": call.message.name, "node": known})
     return found
+
+
+def _running_task(cell: Cell) -> Any:
+    """Return the task in which the code of the exclusive turn runs."""
+    if cell.requests and cell.current is cell.requests[0].envelope:
+        return cell.requests[0].task
+    return cell.lifespan.task if cell.lifespan and cell.current and cell.current[0].name == "on_start" else cell.task
 
 
 def _calls(futures: list[Any]) -> set[Call]:
@@ -80,6 +85,9 @@ def _frames(link: object) -> Iterator[FrameType]:
             link = gc.get_referents(link)[0]
         if (frame := _first(link, "cr_frame", "gi_frame", "ag_frame")) is not None:
             yield frame
+            if frame.f_code is resumed.__code__:  # it drives its coroutine by hand
+                link = frame.f_locals["steps"]
+                continue
         link = _first(link, "cr_await", "gi_yieldfrom", "ag_await")
 
 

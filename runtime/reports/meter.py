@@ -15,17 +15,14 @@ from ringcast.clock import monotonic
 from ...actors.actor import ActorType, imported_types
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
-from .timed import HANDLERS, ClassOverrides, LoopClock, Override, TimedTurn
+from .timed import LoopClock, TimedTurn
 from .wording import clipped
 
 if TYPE_CHECKING:
     from ...actors.messages import Message
-    from ...actors.ref import ActorRef
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.kinds import Kind
-    from ..durable.node_store import NodeStore
-    from ..links.calls import Call
 
 LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""
@@ -42,20 +39,19 @@ SAVE = "save"
 
 
 class Meter:
-    """Switches a node's probes on and off; see `sampling`."""
+    """The host's `instrument` while reports are requested. It switches the probes on and off; see `sampling`."""
 
-    def __init__(self, host: Host, store: NodeStore) -> None:
+    def __init__(self, host: Host) -> None:
         """Create a meter that measures nothing until `keep_on` is called."""
         self.handlers: defaultdict[str, Estimate] = defaultdict(Estimate)
         """By class, with a series for each method."""
         self.calls, self.saves = Estimate(), Estimate()
         self._host = host
-        router = ClassOverrides(host.router)
-        self._clock = LoopClock(router)
-        self._asks = self.calls.probes["ask"] = _probe(router.add("ask", self._ask))
-        self._writes = self.saves.probes[SAVE] = _probe(
-            Override(store, "write", self._write).switch, Override(store, "begin", self._begin_write).switch
-        )
+        self._clock = LoopClock()
+        self._asks = self.calls.probes["ask"] = Probe(CALLS_BUDGET)
+        self._writes = self.saves.probes[SAVE] = Probe(CALLS_BUDGET)
+        self._turns: dict[int, Probe] = {}
+        """The probes of `handlers`, by message number."""
         self._sampled: dict[tuple[Kind, Any], tuple[float, int]] = {}
         self._in_window: list[Probe] = []
         self._window_left = 0
@@ -72,13 +68,12 @@ class Meter:
                 if me is not None and actor.name in me.hosts:
                     self._add_probes(actor)
             self._start_second()
+            self._host.instrument = self
             self._task = self._host.background(self._run())
 
     def stop(self) -> None:
-        """Restore everything that was replaced."""
-        self._task = None
-        for probe in self._probes():
-            probe.switch(False)
+        """Stop measuring."""
+        self._task = self._host.instrument = None
         for estimate in (self.calls, self.saves, *self.handlers.values()):
             estimate.counted = None
         self._sampled.clear()
@@ -110,7 +105,7 @@ class Meter:
         probes = self.handlers[actor.name].probes
         for message in actor.messages.values():
             if message not in probes and not message.streams:
-                probes[message] = Probe(TURNS_BUDGET, partial(self._switch_handler, message))
+                probes[message] = self._turns[message.number] = Probe(TURNS_BUDGET)
 
     async def _run(self) -> None:
         mine = self._task
@@ -142,11 +137,11 @@ class Meter:
         self._in_window = [probe for probe in self._probes() if not probe.left]
         self._window_left = WINDOW_SAMPLES
         for probe in self._in_window:
-            probe.switch(True)
+            probe.is_on = True
 
     def _close_window(self) -> None:
         while self._in_window:
-            self._in_window.pop().switch(False)
+            self._in_window.pop().is_on = False
 
     def _begin(self, probe: Probe) -> Samples:
         self._window_left -= 1
@@ -156,14 +151,12 @@ class Meter:
 
     # ---- what is measured ------------------------------------------------------------------------
 
-    def _switch_handler(self, message: Message, probe: Probe, on: bool) -> None:
-        if on:
-            HANDLERS.add(message, self._host, partial(self._turn, message, probe))
-        else:
-            HANDLERS.remove(message, self._host)
-
-    def _turn(self, message: Message, probe: Probe, cell: Cell, running: Any) -> TimedTurn:
-        return TimedTurn(running, self._clock, partial(self._turn_done, message, self._begin(probe), cell))
+    def wrap_turn(self, cell: Cell, message: Message, running: Any) -> Any:
+        """Time a turn if its probe is on, or if it runs inside a timed step; see `Instrument`."""
+        probe = self._turns.get(message.number)
+        if probe is not None and probe.is_on:
+            return TimedTurn(running, self._clock, partial(self._turn_done, message, self._begin(probe), cell))
+        return TimedTurn(running, self._clock, None) if self._clock.depth else running
 
     def _turn_done(self, message: Message, samples: Samples, cell: Cell, seconds: float, on_loop: float) -> None:
         samples[message.name].add(seconds, on_loop)
@@ -171,46 +164,24 @@ class Meter:
         if not message.options.read_only and (turns or len(self._sampled) < SAMPLED_ACTORS_MAX):
             self._sampled[cell.kind, cell.key] = total + seconds, turns + 1
 
-    def _stopwatch(self, probe: Probe, series: str) -> Callable[..., None]:
-        """Start timing an event, and return the function that ends it."""
-        samples, began = self._begin(probe), monotonic()
+    def call_sent(self, class_name: str, call: Any, began: float) -> None:
+        """Time an ask if its probe is on; see `Instrument`."""
+        if self._asks.is_on:
+            stop = self._stopwatch(self._asks, class_name, began)
+            if isinstance(call, tuple):
+                stop()
+            else:
+                call.add_done_callback(stop)
+
+    def save_began(self) -> Callable[[], None] | None:
+        """Time a save if its probe is on; see `Instrument`."""
+        return self._stopwatch(self._writes, SAVE, monotonic()) if self._writes.is_on else None
+
+    def _stopwatch(self, probe: Probe, series: str, began: float) -> Callable[..., None]:
+        """Count an event, and return the function that ends it."""
+        samples = self._begin(probe)
 
         def stop(*_: object) -> None:
             samples[series].add(monotonic() - began, 0.0)
 
         return stop
-
-    def _ask(self, ask: Callable[..., Call | tuple[Any]], ref: ActorRef, *args: Any) -> Call | tuple[Any]:
-        stop = self._stopwatch(self._asks, ref._type_name)
-        call = ask(ref, *args)
-        if isinstance(call, tuple):
-            stop()
-        else:
-            call.add_done_callback(stop)
-        return call
-
-    async def _write(self, commit: Callable[..., Any], write: object, first: object = None) -> Any:
-        if first is not None:  # `_begin_write` has seen this save
-            return await commit(write, first)
-        stop = self._stopwatch(self._writes, SAVE)
-        try:
-            return await commit(write)
-        finally:
-            stop()
-
-    def _begin_write(self, begin: Callable[..., None], write: object, told: Callable[..., None]) -> None:
-        stop = self._stopwatch(self._writes, SAVE)
-
-        def done(*outcome: object) -> None:
-            stop()
-            told(*outcome)
-
-        begin(write, done)
-
-
-def _probe(*overrides: Callable[[bool], None]) -> Probe:
-    def switch(_: Probe, on: bool) -> None:
-        for override in overrides:
-            override(on)
-
-    return Probe(CALLS_BUDGET, switch)

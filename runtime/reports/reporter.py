@@ -41,7 +41,7 @@ class Reporter:
 
     def __init__(self, parts: Reports) -> None:
         """Report on the node that `parts` belongs to."""
-        self.meter = Meter(parts.host, parts.store)
+        self.meter = Meter(parts.host)
         self.report = SharedResult(self._report)
         self._parts, self._host = parts, parts.host
         self._turns: dict[str, int] = {}

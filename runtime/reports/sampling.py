@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable
 
 from .shapes import BUCKETS, Histogram
 
@@ -46,24 +45,20 @@ Samples = defaultdict[str, Tally]
 class Probe:
     """Decides which events at one place are measured, and holds their samples by series."""
 
-    def __init__(self, budget: int, switch: Callable[[Probe, bool], None]) -> None:
-        """Measure `budget` events a second. `switch` installs or removes the code that measures."""
+    def __init__(self, budget: int) -> None:
+        """Measure `budget` events a second."""
         self.first: Samples = defaultdict(Tally)
         self.windowed: Samples = defaultdict(Tally)
         self.begun = 0
         self.has_missed = False
         """Whether events may have gone unmeasured since the last `Estimate.settle`."""
         self.left = self._budget = budget
-        self._switch = switch
-
-    def switch(self, on: bool) -> None:
-        """Start or stop measuring."""
-        self._switch(self, on)
+        self.is_on = False
 
     def renew(self) -> None:
         """Start a new second."""
         self.left = self._budget
-        self.switch(True)
+        self.is_on = True
 
     def begin(self) -> Samples:
         """Count an event that is being measured, and return where its duration belongs."""
@@ -73,7 +68,7 @@ class Probe:
         self.left -= 1
         if not self.left:
             self.has_missed = True
-            self.switch(False)
+            self.is_on = False
         return self.first
 
 

@@ -21,7 +21,7 @@ from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
 from ..activation.mailbox import charge
 from ..activation.streams import StreamDeadline
-from ..codec.digests import digest_of
+from ..codec.digests import digest_of, either
 from ..flow.slices import BUDGET, CHECK
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
@@ -190,8 +190,9 @@ class Incoming:
             args, kwargs = self.seals.arguments(sealed, is_validated=is_validated)
         except CodecError as error:
             raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
-        if sink.arguments is not None and sink.arguments == hashlib.sha256(sealed).digest():
-            sink.arguments = digest_of(sealed)  # only now, when the bytes are known to be within bounds
+        if sink.arguments is not None:
+            # Only now, when the bytes are known to be within bounds. An HTTP request is compared as it was sent.
+            sink.arguments = digest_of(sealed) if sink.request is None else either(sink.arguments, sink.request)
         return (message, args, kwargs or None, sink, number, deadline, chain, trace)
 
     def _place(
@@ -254,6 +255,8 @@ class Incoming:
             self._accept_own(cell, admitted)
         elif link.account.is_held:
             cell.accept_lent(admitted, link)
+        elif admitted[3] is link and version != HAS_WAITED and not hops:
+            link.deliver(cell, admitted)
         else:
             charge(admitted)
             cell.accept_remote(admitted, link)

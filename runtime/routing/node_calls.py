@@ -67,15 +67,9 @@ class NodeCalls:
         link = route.link
         assert link is not None
         frame, buffers = link.pack_parts([wire.SYSTEM, number, verb, *args])
-        call = router.calls[number] = Call(loop=router.loop)
-        call.number = number
-        call.deadline = monotonic() + (seconds or self.timeout)
-        call.route = route
-        call.message = _MESSAGE
-        call.link = link
+        call = router.new_call(Call, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
         call.parcel = parcel = Parcel(_MESSAGE, number, frame, buffers, None)
         router.routes.send(route, parcel)
-        router.deadlines.watch()
         try:
             return await call
         finally:

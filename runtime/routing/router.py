@@ -1,8 +1,7 @@
 """`Router`: sends the asks, tells and stream requests of a node's refs.
 
-A message follows its route (see `routes`) to a local cell or, packed, to a peer's link. `ask` and `tell` have the
-common case written out for speed. `_ask` and `_tell` handle call options, calls from a running turn and large
-arguments.
+A message follows its route (see `routes`) to a local cell or, packed, to a peer's link. `ask` works out a call's time
+limit, chain and trace, and `_ask_local` or `_ask_remote` sends it. `tell` has its common case written out for speed.
 """
 
 from __future__ import annotations
@@ -13,8 +12,9 @@ import os
 import weakref
 from asyncio import _get_running_loop as running_loop
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import (
@@ -36,14 +36,13 @@ from ..activation.cell import NOT_NOW, SUSPENDED
 from ..activation.context import open_transaction
 from ..activation.envelope import Envelope
 from ..activation.ownership import check_not_fenced
-from ..activation.streams import StreamDeadline
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
-from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, unencodable
+from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, cannot_travel, unencodable
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
-from ..transport.frames import PIECE_BYTES, REQUEST, TELL  # module globals are faster to look up on the hot path
+from ..transport.frames import PIECE_BYTES, TELL  # module globals are faster to look up on the hot path
 from .deadlines import Deadlines, no_time
 from .local_replies import LocalSink
 from .routes import Routes
@@ -51,11 +50,14 @@ from .streams import StreamReader
 
 if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate
+    from ..activation.carry import Carry
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.interfaces import Transaction
     from ..activation.lease import LeaseWatch
+    from ..links.link import Link
 
+C = TypeVar("C", bound=Call)
 
 _FOREVER = math.inf
 
@@ -63,38 +65,10 @@ LAST_BEFORE_FLUSH = FLUSH_AT - 1
 """The batch size at which one more frame triggers a write."""
 
 
-def _ttl(seconds: float) -> int:
-    """Convert a timeout to its wire form: whole milliseconds, at least one."""
-    return int(seconds * 1000) or 1
-
-
 class Router:
     """Tracks a node's pending calls, and is the `Caller` to which its refs are bound."""
 
     is_tracing = False
-
-    # No instance dict: with one, every method call is slower once `Meter` has swapped the class.
-    __slots__ = (
-        "__weakref__",
-        "_first_number",
-        "ask_timeout",
-        "calls",
-        "copy_local",
-        "deadlines",
-        "gate",
-        "holding",
-        "host",
-        "in_flight",
-        "lease_watch",
-        "link_in_flight_bytes",
-        "loop",
-        "node_id",
-        "number",
-        "routes",
-        "sink",
-        "stopped",
-        "this_thread",
-    )
 
     def __init__(
         self,
@@ -113,6 +87,7 @@ class Router:
         self.loop: asyncio.AbstractEventLoop
         self.ask_timeout = ask_timeout = min(ask_timeout, TIMEOUT_MAX)
         self.copy_local = copy_local
+        self.carry: Carry | None = None
         self.host: Host
         # Start at a random number, so that a late reply to an earlier run of this node matches no call.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
@@ -131,145 +106,120 @@ class Router:
 
     # ---- the verbs -----------------------------------------------------------------------------
 
-    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | tuple[Any]:
-        """Send an ask at once; see `Caller.ask`. The common case is written out, for speed."""
+    def ask(
+        self,
+        ref: ActorRef,
+        message: Message,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        stream: StreamReader | None = None,
+        trace: str | None = None,
+    ) -> Call | tuple[Any]:
+        """Send an ask at once, or open a stream; see `Caller.ask`. `trace` defaults to the running turn's."""
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
             route = self.aim(ref, message)
-        if kwargs or ref._options is not None or running_turn() is not None or self.holding:
-            return self._ask(ref, route, message, args, kwargs, None)
-        number = self.number = self.number + 1
         now = monotonic()
-        link = route.link
-        if link is None:
-            for arg in args:
-                if type(arg) not in SCALARS:
-                    args, _ = self.isolate_arguments(args, {}, route, message)
-                    break
-            host = self.host
-            cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
-            may_begin = cell.task is None and message.may_begin and (now < host.inline_until or host.open_window(now))
-            # Moving values takes less time than queueing, so after the window only the caller has to yield.
-            if message.only_moves and (
-                may_begin or (cell.task is None and message.may_begin and self.loop.is_running())
-            ):
-                value = cell.move_now(message, args, now)
-                if value is not NOT_NOW:
-                    if monotonic() >= self.gate.until_monotonic:
-                        return self._answered_late(route, message, number, now + self.ask_timeout, value)
-                    if type(value) not in SCALARS:
-                        value = self._answer(route, message, value)
-                    return (value,) if may_begin else Answered((value,))
-            deadline = now + (message.options.timeout or self.ask_timeout)
-            envelope: Envelope = (message, args, None, self.sink, number, deadline, (), None)
-            value = NOT_NOW
-            # A durable turn also starts after the window: if queued, it would occupy a task until it is saved.
-            if may_begin or (
-                not message.is_plain and cell.task is None and message.may_begin and self.loop.is_running()
-            ):
-                try:
-                    value = cell.run_now(envelope, now)
-                except KeyboardInterrupt:
-                    raise
-                except BaseException as error:
-                    return self._failed(route, error)
-                if value is not NOT_NOW and value is not SUSPENDED:
-                    if monotonic() >= self.gate.until_monotonic:
-                        return self._answered_late(route, message, number, deadline, value)
-                    if type(value) not in SCALARS:
-                        value = self._answer(route, message, value)
-                    return (value,) if may_begin else Answered((value,))
-            call = self.calls[number] = Call(loop=self.loop)
-            call.number = number
-            call.deadline = deadline
-            call.route = route
-            call.message = message
-            call.link = call.parcel = None
-            if value is NOT_NOW:
-                cell.accept_local(envelope)
+        limit = message.options.timeout or self.ask_timeout
+        once = None
+        chain: tuple[ChainEntry, ...] = ()
+        if (options := ref._options) is not None:
+            limit, once = options.timeout or limit, options.idempotency_key
+        if (turn := running_turn()) is not None:
+            cell: Cell = turn[0]
+            check_not_fenced(cell)
+            trace = trace or self.trace_of(turn)
+            if (options is None or not options.detached) and cell.is_running(turn[1]):  # its tasks may outlive it
+                chain = (*turn[2][CHAIN], (cell.kind.name, cell.key, cell.epoch, turn[1]))
+                if stream is None and (left := turn[2][DEADLINE] - now) < limit:
+                    limit = left
+                    if limit <= 0:
+                        raise no_time(route, message, self.node_id)
+        if self.holding:
+            self._check_holding(route, message)
+        if self.carry is not None:
+            trace = self.carry.added_to(trace)
+        deadline = now + limit if stream is None else stream.allow(limit, once)
+        number = self.number = self.number + 1
+        envelope: Envelope = (message, args, kwargs or None, self.sink, number, deadline, chain, trace)
+        if route.link is None:
+            call = self._ask_local(route, envelope, once, stream, now)
         else:
-            limit = message.options.timeout or self.ask_timeout
-            ttl = int(limit * 1000.0) or 1  # `_ttl`, written out
-            pack = link.pack
-            if len(args) == 1 and type(args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
-                asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, args[0]]
-            else:
-                for arg in args:
-                    if type(arg) not in PLAIN:
-                        if type(arg) is not list:
-                            return self._ask(ref, route, message, args, kwargs, None)
-                        pack = link.pack_lists
-                asked = [REQUEST, number, message.number, route.key, ttl, self.routes.view_number, *args]
-            try:
-                frame = pack(asked)
-            except CodecError:
-                raise self._cannot_travel(args, kwargs, route, message) from None
-            call = self.calls[number] = Call(loop=self.loop)
-            call.number = number
-            call.deadline = now + limit
-            call.route = route
-            call.message = message
-            call.link = link
+            call = self._ask_remote(route, route.link, envelope, once, stream, limit, turn is not None)
+        if self.host.instrument is not None and stream is None:
+            self.host.instrument.call_sent(ref._type_name, call, now)
+        return call
+
+    def _ask_local(
+        self, route: Route, envelope: Envelope, once: str | None, stream: StreamReader | None, now: float
+    ) -> Call | tuple[Any]:
+        """Run a call inline if its actor is idle, and so in no call chain. Otherwise queue it."""
+        message, args, kwargs, _, number, _, _, _ = envelope
+        for arg in (*args, *kwargs.values()) if kwargs else args:
+            if type(arg) not in SCALARS:
+                envelope = (message, *self.isolate_arguments(args, kwargs or {}, route, message), *envelope[3:])
+                break
+        host = self.host
+        cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
+        value = NOT_NOW
+        has_time = now < host.inline_until or host.open_window(now)
+        # A durable turn also starts after the window: if queued, it would occupy a task until it is saved.
+        if message.may_begin and once is None and (has_time or (message.is_transaction and self.loop.is_running())):
+            value = cell.run_now(envelope, now)
+        if value is not NOT_NOW and value is not SUSPENDED and monotonic() < self.gate.until_monotonic:
+            if type(value) not in SCALARS:
+                value = self._answer(route, message, value)
+            return (value,) if has_time else Answered((value,))
+        call = self.new_call(Call if stream is None else StreamCall, route, message, number, envelope[5], stream)
+        if value is NOT_NOW:
+            if (admitted := host.admit(cell, envelope, once)) is not None:
+                cell.accept_local(admitted)
+        elif value is not SUSPENDED:
+            self.sink.reply(number, value)  # it waits for the lease
+        return call
+
+    def _ask_remote(
+        self,
+        route: Route,
+        link: Link,
+        envelope: Envelope,
+        once: str | None,
+        stream: StreamReader | None,
+        limit: float,
+        is_nested: bool,
+    ) -> Call:
+        """Pack a call, and send it at once if it is small and its route has credit. Otherwise queue it."""
+        message, args, kwargs, _, number, deadline, chain, trace = envelope
+        frame, buffers = link.pack_call(route, message, number, limit, args, kwargs, chain, trace, once)
+        call = self.new_call(Call if stream is None else StreamCall, route, message, number, deadline, stream)
+        if route.credit > 0 and not (route.held or buffers or is_nested or once) and len(frame) < PIECE_BYTES:
+            route.credit -= 1
             call.parcel = frame
-            if route.credit > 0 and not route.held and len(frame) < PIECE_BYTES:
-                route.credit -= 1
-                link.send(message, frame)
-            else:
-                call.parcel = parcel = Parcel(message, number, frame, None, None)
-                self.routes.send(route, parcel)
-        if not self.deadlines.are_watched:
-            self.deadlines.watch()
+            link.send(message, frame)
+            return call
+        call.parcel = parcel = Parcel(message, number, frame, buffers, None)
+        parcel.is_nested, parcel.limit = is_nested, limit
+        if not route.send_now(parcel):
+            self.routes.send(route, parcel)
         return call
 
-    def _failed(self, route: Route, error: BaseException) -> Call:
-        """Return an already failed call. Raising the error here would keep the handler's frames alive."""
-        call = Call(loop=self.loop)
-        call.number, call.route, call.parcel = 0, route, None
-        call.fail(self.localize(error))
-        return call
-
-    def _answered_late(self, route: Route, message: Message, number: int, deadline: float, value: Any) -> Call:
-        """Return a pending call for an inline reply that must wait for the lease."""
-        call = self._own_call(route, message, number, deadline)
-        self.sink.reply(number, value)
-        return call
-
-    def _own_call(self, route: Route, message: Message, number: int, deadline: float) -> Call:
-        """Register and return a pending call to a local actor."""
-        call = self.calls[number] = Call(loop=self.loop)
+    def new_call(
+        self, kind: type[C], route: Route, message: Message, number: int, deadline: float, stream: Any = None
+    ) -> C:
+        """Create and register a pending call. The deadline of a stream is its reader's business."""
+        call = self.calls[number] = kind(loop=self.loop)
         call.number = number
         call.deadline = deadline
         call.route = route
         call.message = message
-        call.link = call.parcel = None
-        self.deadlines.watch()
+        call.link = route.link
+        call.parcel = None
+        if stream is not None:
+            assert isinstance(call, StreamCall)
+            call.stream, call.deadline = weakref.ref(stream), math.inf
+        if not self.deadlines.are_watched:
+            self.deadlines.watch()
         return call
-
-    def _begin_nested(self, route: Route, envelope: Envelope, now: float) -> Call | tuple[Any] | None:
-        """Try to run inline an ask that a local turn makes to a local actor.
-
-        An idle actor is in no call chain, so no cycle check is needed.
-
-        Returns:
-            The same as `ask`, or None if the turn could not start inline.
-        """
-        message, number, deadline, host = envelope[0], envelope[4], envelope[5], self.host
-        cell = route.kind.cells.get(route.key)
-        if cell is None or cell.task is not None or not (now < host.inline_until or host.open_window(now)):
-            return None
-        try:
-            value = cell.run_now(envelope, now)
-        except KeyboardInterrupt:
-            raise
-        except BaseException as error:
-            return self._failed(route, error)
-        if value is NOT_NOW:
-            return None
-        if value is SUSPENDED:
-            return self._own_call(route, message, number, deadline)
-        if monotonic() >= self.gate.until_monotonic:
-            return self._answered_late(route, message, number, deadline, value)
-        return (value if type(value) in SCALARS else self._answer(route, message, value),)
 
     def _answer(self, route: Route, message: Message, value: Any) -> Any:
         """Return an isolated copy of an inline reply."""
@@ -278,87 +228,6 @@ class Router:
         except CodecError as error:
             raise unencodable(route.name, message.name, self.node_id, error) from error
 
-    def _ask(
-        self,
-        ref: ActorRef,
-        route: Route,
-        message: Message,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        stream: StreamReader | None,
-        trace: str | None = None,
-    ) -> Call | tuple[Any]:
-        """Send an ask or open a stream: the general path behind `ask`. `trace` defaults to the running turn's."""
-        options = ref._options
-        turn = running_turn()
-        now = monotonic()
-        limit = (options.timeout if options is not None else None) or message.options.timeout or self.ask_timeout
-        chain: tuple[ChainEntry, ...] = ()
-        if turn is not None:
-            cell: Cell = turn[0]
-            check_not_fenced(cell)
-            if trace is None:
-                trace = self.trace_of(turn)
-            if options is None or not options.detached:
-                chain = (*turn[2][CHAIN], (cell.kind.name, cell.key, cell.epoch, turn[1]))
-                if stream is None:
-                    limit = min(limit, turn[2][DEADLINE] - now)
-                    if limit <= 0:
-                        raise no_time(route, message, self.node_id)
-        if self.holding:
-            self._check_holding(route, message)
-        deadline = now + limit
-        once = options.idempotency_key if options is not None else None
-        link = route.link
-        number = self.number = self.number + 1
-        if link is None and (kwargs or not SCALARS.issuperset(map(type, args))):
-            args, kwargs = self.isolate_arguments(args, kwargs, route, message)
-        if link is None and turn is not None and message.may_begin and once is None and not kwargs:
-            nested: Envelope = (message, args, None, self.sink, number, deadline, chain, trace)
-            if (begun := self._begin_nested(route, nested, now)) is not None:
-                return begun
-        call: Call
-        if stream is None:
-            call = Call(loop=self.loop)
-            call.deadline = deadline
-        else:
-            if once is not None:
-                raise TypeError("a stream takes no idempotency key: there is no single reply to store")
-            call = StreamCall(loop=self.loop)
-            call.stream = weakref.ref(stream)
-            call.deadline = math.inf
-            deadline = StreamDeadline(limit)
-            stream.limit = limit
-        call.number = number
-        call.route = route
-        call.message = message
-        call.link = link
-        call.parcel = None
-        if link is None:
-            self.calls[number] = call
-            envelope: Envelope = (message, args, kwargs or None, self.sink, number, deadline, chain, trace)
-            try:
-                self.host.deliver(route.kind, route.key, envelope, once)
-            except CallError:
-                del self.calls[number]
-                raise
-        else:
-            head = [wire.REQUEST, number, message.number, route.key, _ttl(limit), self.routes.view_number]
-            if trace is None and stream is None and once is None and not kwargs:
-                head += args
-            else:
-                head[0] = wire.REQUEST_X
-                head.append([list(args), kwargs, [*map(list, chain)], trace, None, 0, once])
-            call.parcel = parcel = self._parcel(route, message, number, head, args, kwargs)
-            parcel.is_nested = turn is not None
-            parcel.limit = limit
-            self.calls[number] = call
-            if not route.send_now(parcel):
-                self.routes.send(route, parcel)
-        if not self.deadlines.are_watched:
-            self.deadlines.watch()
-        return call
-
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
@@ -366,7 +235,7 @@ class Router:
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
             route = self.aim(ref, message)
-        if kwargs or ref._options is not None or running_turn() is not None:
+        if kwargs or ref._options is not None or running_turn() is not None or self.carry is not None:
             return self._tell(ref, route, message, args, kwargs)
         link = route.link
         if link is None:
@@ -395,7 +264,7 @@ class Router:
         try:
             frame = pack(told)
         except CodecError:
-            raise self._cannot_travel(args, kwargs, route, message) from None
+            raise cannot_travel(self.host.codec, route, message, args, kwargs) from None
         if route.credit > 0 and not route.held and len(frame) < PIECE_BYTES:
             route.credit -= 1
             out = link._out
@@ -428,6 +297,8 @@ class Router:
             )
         if saved is None and (transaction := open_transaction()) is not None:
             args, kwargs = self.isolate_arguments(args, kwargs, route, message)
+            if self.carry is not None:
+                self.carry.added_to(None)  # raises now, if the values cannot travel
             self._defer(transaction, partial(self._tell_kept, transaction.turn, ref, message, args, kwargs))
             return None
         options = ref._options
@@ -440,8 +311,10 @@ class Router:
             check_not_fenced(turn[0])
             if trace is None:
                 trace = self.trace_of(turn)
-            if saved is None and not (options and options.detached):
+            if saved is None and not (options and options.detached) and turn[0].is_running(turn[1]):
                 limit = max(min(limit, turn[2][DEADLINE] - now), 0.0)
+        if self.carry is not None:
+            trace = self.carry.added_to(trace)
         link = route.link
         if link is None:
             if kwargs or not SCALARS.issuperset(map(type, args)):
@@ -451,9 +324,7 @@ class Router:
                 return None
             accepted = cell.accept_local((message, args, kwargs or None, None, 0, deadline, (), trace))
             return None if accepted is None else self.deadlines.accepted(accepted, route, message, limit)
-        ttl = None if own is None else _ttl(own)
-        head = [wire.TELL_X, message.number, route.key, self.routes.view_number, [list(args), kwargs, ttl, trace, 0]]
-        parcel = self._parcel(route, message, 0, head, args, kwargs)
+        parcel = Parcel(message, 0, *link.pack_call(route, message, 0, own, args, kwargs, (), trace, None), None)
         if route.tell_load is None and route.send_now(parcel):
             return None
         parcel.taken = self.loop.create_future()
@@ -461,8 +332,8 @@ class Router:
         return self._sent(route, parcel, limit)
 
     def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
-        """Send a tell once its turn has been saved."""
-        transaction.keep(send)
+        """Send a tell once its turn has been saved, with the values that the carried variables have now."""
+        transaction.keep(send if self.carry is None else partial(copy_context().run, send))
 
     def _tell_kept(
         self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -498,30 +369,6 @@ class Router:
         taken.result()  # raises if the tell was refused
         return None
 
-    def _parcel(
-        self,
-        route: Route,
-        message: Message,
-        number: int,
-        head: list[Any],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-    ) -> Parcel:
-        """Pack a message for a route that leads to a peer."""
-        link = route.link
-        assert link is not None
-        try:
-            return Parcel(message, number, *link.pack_parts(head, (*args, *kwargs.values())), None)
-        except CodecError:
-            raise self._cannot_travel(args, kwargs, route, message) from None
-
-    def _cannot_travel(
-        self, args: tuple[Any, ...], kwargs: dict[str, Any], route: Route, message: Message
-    ) -> CodecError:
-        """Return an error that names the unencodable argument, the actor and the method."""
-        error = self.host.codec.explain_arguments(args, kwargs)
-        return CodecError(f"{route.name}.{message.name} was not called: {error}", error.path)
-
     def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> StreamReader:
         """Return the iterator of a streamed reply; see `Caller.stream`."""
         return StreamReader(self, ref, message, args, kwargs)
@@ -530,9 +377,10 @@ class Router:
         self, stream: StreamReader, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> int:
         """Send a stream request and return its call number."""
-        call = self._ask(ref, self.aim(ref, message), message, args, kwargs, stream)
+        self.aim(ref, message)  # also refuses a reader on another event loop
+        call = self.ask(ref, message, args, kwargs, stream)
         assert isinstance(call, Call), "a stream never runs inline"
-        if not message.options.read_only:
+        if not message.is_side:
             holder = self._holder(), stream.held
             stream.holder = holder
             self.holding.setdefault(holder, weakref.WeakSet()).add(stream)
@@ -674,7 +522,7 @@ class Router:
         try:
             return self.isolate(args), self.isolate(kwargs) if kwargs else kwargs
         except CodecError:
-            raise self._cannot_travel(args, kwargs, route, message) from None
+            raise cannot_travel(self.host.codec, route, message, args, kwargs) from None
 
     def _activated(self, route: Route, message: Message) -> Cell | None:
         """Activate the target of a tell. If the actor has stopped, record a dead letter and return None."""
@@ -694,9 +542,10 @@ class Router:
     # ---- tracing, watches, counters and shutdown ------------------------------------------------
 
     def trace_of(self, turn: Turn) -> str:
-        """Return the trace id of a turn's call chain, for logs."""
+        """Return the trace id of a turn's call chain, for logs. Baggage and carried variables follow after a space."""
         cell, number, envelope = turn
-        return envelope[TRACE] or f"{self.node_id[:6]}-{cell.epoch:x}.{number:x}"
+        trace: str = envelope[TRACE] or ""
+        return trace if trace[:1].strip() else f"{self.node_id[:6]}-{cell.epoch:x}.{number:x}{trace}"
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """See `Caller.watch`."""

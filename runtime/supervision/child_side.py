@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from ...actors.actor import Actor
 from ...actors.ref import SPAWNED, ActorRef, is_spawned
-from ..activation.handler_tasks import tasks_to_end
 from ..activation.ownership import FENCED
 from .spawn_state import require_spawn_state, spawn_state_of
 
@@ -130,15 +128,9 @@ class ChildSide:
     def halt_now(self, name: str, key: Any) -> bool:
         """Halt a local actor if that needs no waiting: it is idle, and has no `on_stop`, children or tasks."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.actor is None or type(cell.actor).on_stop is not Actor.on_stop:
+        if cell is None or cell.actor is None or not cell.can_end_at_once:
             return False
-        if (
-            not cell.is_idle
-            or cell.retiring
-            or cell.fault is not None
-            or cell.children is not None
-            or tasks_to_end(cell)
-        ):
+        if not cell.is_idle or cell.retiring or cell.fault is not None or cell.children is not None:
             return False
         cell.actor = cell.remembered = None
         self._lifecycle.supervisors.is_down(cell, "halted", "restarting")

@@ -21,7 +21,7 @@ from ..links.sealed_calls import SealedReplies
 from ..stores import Claimed, Write, Written
 from .propagation import current_context, is_sampled
 from .spans import set_error
-from .traced_message import mark, mark_of
+from .traced_message import TracedMessage, mark, mark_of
 
 if TYPE_CHECKING:
     from .host import TracingHost
@@ -36,10 +36,12 @@ class TracedCell(Cell):
     def _tracing(self) -> TracingHost:
         return cast("TracingHost", self.host)
 
-    async def _run_handler(self, envelope: Envelope) -> Any:
+    def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
+        traced = mark_of(envelope[0])
+        return super()._run_handler(envelope) if traced is None else self._run_in_span(envelope, traced)
+
+    async def _run_in_span(self, envelope: Envelope, traced: TracedMessage) -> Any:
         message, _, _, sink, *_ = envelope
-        if (traced := mark_of(message)) is None:
-            return await super()._run_handler(envelope)
         if traced.queued_at is None:
             kind = SpanKind.INTERNAL
         elif sink is None or (isinstance(sink, SealedReplies) and sink.is_told):

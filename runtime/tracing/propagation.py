@@ -16,6 +16,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace import get_current_span
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from ..activation.carry import MARK
 from ..routing.incoming import TEXT_MAX
 
 _HEADERS = ("traceparent", "baggage", "tracestate")
@@ -58,6 +59,6 @@ def decode(field: str | None) -> Context | None:
     """Return the context in a trace field, or None if the field only names a call chain or is malformed."""
     if field is None or not field.startswith("00-"):
         return None
-    headers = dict(zip(_HEADERS, field.split(" ", 2), strict=False))
+    headers = dict(zip(_HEADERS, field.partition(MARK)[0].split(" ", 2), strict=False))
     context = _TRACE.extract(headers, Context())
     return _BAGGAGE.extract(headers, context) if has_span(context) else None

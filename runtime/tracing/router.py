@@ -10,6 +10,7 @@ from typing import Any
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
 from ...actors.turn import Turn
+from ..activation.carry import MARK
 from ..activation.context import open_transaction
 from ..activation.interfaces import Transaction
 from ..links.calls import Call
@@ -19,8 +20,6 @@ from ..routing.streams import StreamReader
 from .propagation import current_context
 from .spans import OpenSpan, Spans
 from .traced_message import mark
-
-_plain_ask, _plain_tell = Router.ask, Router.tell  # faster than `super()`
 
 _TRACE_ID = slice(3, 35)
 """The trace id in a ``traceparent``."""
@@ -32,19 +31,13 @@ class TracingRouter(Router):
     is_tracing = True
     spans: Spans
 
-    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | tuple[Any]:
-        """See `Router.ask`."""
-        if current_context():
-            return self._ask(ref, self.aim(ref, message), message, args, kwargs, None)
-        return _plain_ask(self, ref, message, args, kwargs)
-
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
         """See `Router.tell`."""
         if current_context():
             return self._tell(ref, self.aim(ref, message), message, args, kwargs)
-        return _plain_tell(self, ref, message, args, kwargs)
+        return Router.tell(self, ref, message, args, kwargs)
 
     def aim(self, ref: ActorRef, message: Message) -> Route:
         """See `Router.aim`. A call that finds no route gets a failed span."""
@@ -56,20 +49,20 @@ class TracingRouter(Router):
                 span.end(error)
             raise
 
-    def _ask(
+    def ask(
         self,
         ref: ActorRef,
-        route: Route,
         message: Message,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        stream: StreamReader | None,
+        stream: StreamReader | None = None,
         trace: str | None = None,
     ) -> Call | tuple[Any]:
-        if not current_context() or (span := self.spans.call(route, message)) is None:
-            return Router._ask(self, ref, route, message, args, kwargs, stream, trace)
+        """See `Router.ask`."""
+        if not current_context() or (span := self.spans.call(route := self.aim(ref, message), message)) is None:
+            return Router.ask(self, ref, message, args, kwargs, stream, trace)
         try:
-            call = super()._ask(ref, route, _marked(route, message, span), args, kwargs, stream, span.field)
+            call = super().ask(ref, _marked(route, message, span), args, kwargs, stream, span.field)
         except BaseException as error:
             span.end(error)
             raise
@@ -106,12 +99,14 @@ class TracingRouter(Router):
         return None
 
     def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
-        transaction.keep(partial(copy_context().run, send) if current_context() else send)  # under the current span
+        super()._defer(transaction, partial(copy_context().run, send) if current_context() else send)  # under its span
 
     def trace_of(self, turn: Turn) -> str:
         """Name a traced call chain by its trace id. Calls that have a span send that span's context instead."""
         name = Router.trace_of(self, turn)
-        return name[_TRACE_ID] or name if name.startswith("00-") else name
+        if not name.startswith("00-"):
+            return name
+        return (name[_TRACE_ID] or name) + "".join(name.partition(MARK)[1:])
 
 
 def _marked(route: Route, message: Message, span: OpenSpan) -> Message:

@@ -12,10 +12,7 @@ from ...actors.messages import Message
 
 
 class TracedMessage:
-    """Stands in for the `Message` in an envelope, and keeps that turn off the inline and batch paths.
-
-    The turn therefore reaches `TracedCell._run_handler`, while untraced turns keep their fast paths. The handler is
-    read from the real message on each use, so the timing wrappers of `reports.timed` apply to traced turns too.
+    """Stands in for the `Message` in an envelope, so that its turn does not start inline and reaches `TracedCell`.
 
     Attributes:
         origin: The context of the sender, or of the code that set the timer or reminder.
@@ -24,7 +21,7 @@ class TracedMessage:
 
     __slots__ = ("message", "origin", "queued_at")
 
-    is_plain = may_begin = only_moves = only_computes = False
+    may_begin = False
 
     def __init__(self, message: Message, origin: Context, queued_at: float | None) -> None:
         """Wrap `message`."""

@@ -33,7 +33,7 @@ Clients use fewer frames and send full names, so that a node stores nothing for 
 invents. Arguments and replies are *sealed*: packed separately, they pass through the gateway as bytes.
 Only the actor's owner decodes the arguments, after it has authorized the call.
 
-    CALL        number, class, method, key, node, ttl_ms, sealed, idempotency     client to node
+    CALL        number, class, method, key, node, ttl_ms, sealed, idempotency, [carried]
     GRANT       class, key, node, count                                           node to client
     LOST        class, method, key, reason                                        node to client
     CANCEL      number, expired                                                   client to node

@@ -50,12 +50,17 @@ def effect_in(frame: bytes) -> Effect | None:
             return Answer(parts[1])
         case code if code == REQUEST_X:
             _, _, chain, trace, _, hops, _ = parts[6]
-            return Request(parts[1]) if (chain or trace) and not hops else None
+            return Request(parts[1]) if (chain or _is_named(trace)) and not hops else None
         case code if code == TELL_X:
             _, _, _, trace, hops = parts[4]
-            return Told(parts[1]) if trace and not hops else None
+            return Told(parts[1]) if _is_named(trace) and not hops else None
         case _:
             return None
+
+
+def _is_named(trace: str | None) -> bool:
+    """Return whether a trace field names a call chain. Outside of turns it may hold only carried variables."""
+    return bool(trace and trace[0] != " ")
 
 
 def outline(frame: bytes) -> list[Any]:

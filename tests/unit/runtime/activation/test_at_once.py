@@ -177,7 +177,28 @@ async def test_a_handler_that_only_moves_values_fails_as_any_other(place: Place)
         assert await till.notes() == ["one"]
 
 
-async def test_after_the_inline_window_a_getter_answers_but_its_caller_yields(
+class Gauge(Actor):
+    unit: str
+    previous, current = 0, 10
+
+    async def record(self, value: int) -> str:
+        self.previous = self.current
+        self.current = value
+        return self.unit
+
+    async def readings(self) -> list[int]:
+        return [self.previous, self.current]
+
+
+async def test_a_handler_of_plain_assignments_that_raises_runs_once(place: Place) -> None:
+    gauge = place.node.ref(Gauge, "boiler")
+    await gauge.readings()
+    with pytest.raises(AttributeError, match="unit"):
+        await gauge.record(20)
+    assert await gauge.readings() == [10, 20]
+
+
+async def test_after_the_inline_window_a_call_is_queued_and_its_caller_yields(
     here: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     till = here.node.ref(Till, "a")
@@ -188,7 +209,7 @@ async def test_after_the_inline_window_a_getter_answers_but_its_caller_yields(
     pending: list[bool] = []
     asyncio.get_running_loop().call_soon(lambda: pending.append(any(c.message.name == "notes" for c in calls.values())))
     (await till.notes()).append("two")
-    assert pending == [False], "the loop ran, and the call was never queued"
+    assert pending == [True], "the loop ran before the call was answered"
     assert await submit(till.notes) == ["one"]
 
     cancelled = asyncio.create_task(till.notes())
@@ -244,6 +265,7 @@ async def test_an_answer_waits_for_the_lease_if_it_ended_during_the_turn(
 async def test_a_runner_that_is_spent_is_gone_without_the_collector(here: Place) -> None:
     till = here.node.ref(Till, "a")
     await till.note("one")
+    await till.note("two")
     runners = here.node._host.runners
     await eventually(lambda: bool(runners.parked))
     gc.collect()

@@ -1,10 +1,9 @@
-"""The tasks that handlers start end with their activation, also on a loop with too many tasks to scan."""
+"""The tasks that handlers start end with their activation, however they were created."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
-import sys
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -12,7 +11,6 @@ import pytest
 
 from ringcast import Actor, Backoff, Node, OneForOne, props, tell
 from ringcast.runtime.activation import handler_tasks
-from ringcast.runtime.activation.handler_tasks import SCAN_MAX, TaskIndex
 from tests.unit.runtime.places import Place, eventually, gates
 
 Task = asyncio.Task[Any]
@@ -31,9 +29,9 @@ class Starter(Actor, supervision=OneForOne(backoff=Backoff(first=0.001))):
 @pytest.fixture
 async def crowd(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[asyncio.Event]:
     """Fill the loop with tasks, which end when the event is set."""
-    monkeypatch.setattr(handler_tasks, "AUDIT_DELAY", 0.05)
+    monkeypatch.setattr(handler_tasks, "SWEEP_DELAY", 0.05)
     leave = asyncio.Event()
-    tasks = [asyncio.create_task(leave.wait()) for _ in range(10 * SCAN_MAX)]
+    tasks = [asyncio.create_task(leave.wait()) for _ in range(1000)]
     yield leave
     leave.set()
     await asyncio.wait(tasks)
@@ -52,9 +50,8 @@ async def end_an_actor(node: Node) -> object:
     return asyncio.get_running_loop().get_task_factory()
 
 
-async def test_a_loop_with_few_tasks_is_not_indexed(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handler_tasks, "REGISTRY_MAX", sys.maxsize)  # earlier tests may have left task objects
-    assert not isinstance(await end_an_actor(here.node), TaskIndex)
+async def test_other_tasks_are_made_as_without_a_node(here: Place) -> None:
+    await end_an_actor(here.node)
     own = asyncio.sleep(0)
     assert asyncio.create_task(own).get_coro() is own
     assert "Event.wait()" in repr(await started(here.node.ref(Starter, "a")))
@@ -66,7 +63,7 @@ async def test_a_loop_with_few_tasks_is_not_indexed(here: Place, monkeypatch: py
 async def test_only_the_tasks_of_the_ending_activation_are_cancelled(here: Place) -> None:
     ref = here.node.ref(Starter, "a")
     own = [await started(ref)]
-    assert isinstance(await end_an_actor(here.node), TaskIndex)
+    await end_an_actor(here.node)
     own += [await started(ref), await started(ref, "copied")]
     others = [await started(ref, "apart"), await started(here.node.ref(Starter, "b"))]
     await here.node.stop(ref)
@@ -75,7 +72,7 @@ async def test_only_the_tasks_of_the_ending_activation_are_cancelled(here: Place
 
 
 @pytest.mark.usefixtures("crowd")
-async def test_the_audit_cancels_direct_tasks_but_not_those_of_the_next_activation(here: Place) -> None:
+async def test_the_sweep_cancels_direct_tasks_but_not_those_of_the_next_activation(here: Place) -> None:
     await end_an_actor(here.node)
     ref = here.node.ref(Starter, "a")
     old = await started(ref, "direct")
@@ -97,25 +94,15 @@ async def test_the_applications_factory_is_used_and_restored(here: Place, crowd:
         return made[-1]
 
     await end_an_actor(here.node)
-    loop.set_task_factory(factory)  # replaces the index
+    loop.set_task_factory(factory)  # replaces the node's
     ref = here.node.ref(Starter, "a")
     unrecorded = await started(ref)
     index = await end_an_actor(here.node)
-    assert isinstance(index, TaskIndex)
-    assert index.__code__ is factory.__code__
+    assert index is not factory
+    assert index.__code__ is factory.__code__  # type: ignore[attr-defined]
     recorded = await started(ref)
     crowd.set()
     await here.node.stop(ref)
     assert all(task in made and task.cancelled() for task in (unrecorded, recorded))
-    await eventually(lambda: loop.get_task_factory() is factory)
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="asyncio lists only unfinished tasks")
-async def test_finished_tasks_are_not_scanned_for_each_ending_actor(here: Place) -> None:
-    ref = here.node.ref(Starter, "a")
-    own = await started(ref)
-    finished = [asyncio.create_task(asyncio.sleep(0)) for _ in range(2 * handler_tasks.REGISTRY_MAX)]
-    await asyncio.wait(finished)
-    await here.node.stop(ref)
-    assert own.cancelled()
-    assert isinstance(asyncio.get_running_loop().get_task_factory(), TaskIndex)
+    await here.node.leave()
+    assert loop.get_task_factory() is factory

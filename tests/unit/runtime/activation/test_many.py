@@ -156,7 +156,7 @@ async def test_an_idle_actor_is_freed_without_the_garbage_collector(here: Place)
     actor = weakref.ref(cell.actor)
     gc.disable()
     try:
-        here.node._host.retire_now(cell, "idle", ())
+        here.node._host.retire_now(cell, "idle")
         assert actor() is None
     finally:
         gc.enable()

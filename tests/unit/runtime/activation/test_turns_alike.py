@@ -1,4 +1,4 @@
-"""Consecutive calls of a compute-only handler, which run as one batch."""
+"""Consecutive calls of one handler, which are drained from the mailbox together."""
 
 from __future__ import annotations
 
@@ -50,10 +50,6 @@ async def holding(ref: Sum) -> asyncio.Task[None]:
     held: asyncio.Task[None] = submit(ref.hold, "held")
     await gates.entered("held")
     return held
-
-
-def test_the_test_handler_is_compute_only() -> None:
-    assert [name for name, message in actor_type(Sum).messages.items() if message.only_computes] == ["add"]
 
 
 async def test_each_batched_call_has_its_own_result_or_error(place: Place) -> None:

@@ -403,9 +403,8 @@ async def test_many_actors_are_idle_without_a_trace(store: TroubledStore) -> Non
         for number in range(50):
             await place.node.ref(Book, str(number)).add(number)
         host = place.node._host
-        tasks: dict[Any, Any] = {}
         for cell in list(host.cells()):
-            host.retire_now(cell, "idle", tasks)
+            host.retire_now(cell, "idle")
         assert place.node.stats()["actors"] == 0
         assert [await place.node.ref(Book, str(number)).nothing() for number in range(50)] == list(range(50))
 

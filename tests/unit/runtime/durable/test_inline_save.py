@@ -187,10 +187,10 @@ async def test_a_runner_that_was_cancelled_for_an_old_turn_is_not_kept(
     book: Book, store: PromptTroubledStore, place: Place
 ) -> None:
     """A late cancellation must not hit the runner's next turn."""
-    for runner in runners(place).parked:
-        runner.task.cancel()
+    cancelled = list(runners(place).parked)
+    assert [runner.task.cancel() for runner in cancelled] == [True] * len(cancelled) != []
     asked = [await saving(book, store, 5)]
-    assert kept(place) == []
+    assert not set(cancelled) & set(runners(place).parked)
     store.gate.set()
     assert [await one for one in asked] == [6]
     assert await book.add(1) == 7

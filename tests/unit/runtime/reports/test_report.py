@@ -11,13 +11,11 @@ from typing import Any, cast
 import pytest
 
 from ringcast import Actor, CallTimeout, Node, Unreachable, WrongArguments, tell
-from ringcast.actors.actor import actor_type
 from ringcast.runtime.node.watchdog import Stall
 from ringcast.runtime.reports import meter, shared_result, timed, walk
 from ringcast.runtime.reports.shapes import Report
 from ringcast.runtime.reports.validation import validator
 from ringcast.runtime.routing.node_calls import NodeCalls
-from ringcast.runtime.routing.router import Router
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import Place, raised
 from tests.unit.runtime.reports.office import HOSTS, Clerk, Ledger, Printer, of_class, report
@@ -44,17 +42,17 @@ def uncached(monkeypatch: pytest.MonkeyPatch) -> None:
 @simulated
 async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself() -> None:
     async def load(node: Node) -> None:
-        for _ in range(1000):
-            await node.ref(Clerk, 1).work(0.003)
-        for _ in range(5):
+        for _ in range(5):  # first, so that no sample of these stands for the many calls of `work`
             await node.ref(Clerk, 2).read(0.3)
             await node.ref(Ledger, 1).add()
+        for _ in range(1000):
+            await node.ref(Clerk, 1).work(0.003)
         await node.stop(node.ref(Clerk, 1))
+        await asyncio.sleep(1.1)  # into a second whose budget of samples is not spent
 
-    message = actor_type(Clerk).messages["work"]
     async with cluster(1, hosts=HOSTS) as c:
         node = c.node(0)
-        assert message.function is Clerk.work
+        assert not node.node._host.instrument
         assert await report(node) is await report(node)
         await node.run(load)
         found = await report(node)
@@ -67,11 +65,9 @@ async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself()
         assert clerks["calls"] is not None
         assert sum(clerks["calls"]["counts"]) == pytest.approx(1005, abs=10)
         assert found["store"]["saves"] == sum(found["store"]["save_seconds"]["counts"]) == 5
-        assert message.function is not Clerk.work
+        assert node.node._host.instrument is not None
         await asyncio.sleep(meter.LINGER + 2)
-        assert message.function is Clerk.work
-        assert type(node.node._router) is Router
-        assert not hasattr(node.node._router, "__dict__")
+        assert node.node._host.instrument is None
 
 
 @pytest.mark.usefixtures("uncached")

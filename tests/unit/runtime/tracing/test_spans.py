@@ -29,7 +29,6 @@ from ringcast import (
     using,
 )
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.reports.timed import HANDLERS, ClassOverrides, LoopClock, TimedTurn
 from ringcast.runtime.tracing.propagation import decode, encode
 from ringcast.tracing import add_trace
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates
@@ -246,17 +245,13 @@ async def test_an_unsampled_context_travels(has_sdk: bool, monkeypatch: pytest.M
 
 
 async def test_a_traced_turn_is_timed_for_reports_too(spans: Recording, here: Place) -> None:
-    message, host, timed = actor_type(Cart).messages["nested"], here.node._host, list[object]()
-    clock = LoopClock(ClassOverrides(host.router))
-    HANDLERS.add(message, host, lambda _, running: TimedTurn(running, clock, lambda a, b: timed.append((a, b))))
-    try:
-        with spans.span("root"):
-            await here.node.ref(Cart, 1).nested()
-    finally:
-        HANDLERS.remove(message, host)
-    assert len(timed) == 1
+    await here.node._reports.report()
+    with spans.span("root"):
+        await here.node.ref(Cart, 1).nested()
+    meter: Any = here.node._host.instrument
+    probe = meter.handlers[actor_type(Cart).name].probes[actor_type(Cart).messages["nested"]]
+    assert sum(probe.first["nested"].counts) == 1
     assert len(spans.path(await spans.one("SERVER traced.Cart/echo"))) == 5
-    assert message.function is Cart.nested
 
 
 async def test_logs_carry_the_ids(spans: Recording, here: Place) -> None:

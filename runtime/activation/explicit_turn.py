@@ -1,0 +1,162 @@
+"""`ExplicitTurn`: the block of ``async with context.turn()``, an exclusive turn for code that holds none.
+
+The block runs in the task that entered it. The cell meanwhile runs a stand-in handler that only waits for the block's
+end, so the turn is excluded, saved and rolled back like any other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Awaitable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, ActorStopped
+
+from ...actors.messages import HandlerOptions, Message
+from ...actors.turn import DEADLINE, TRACE, Turn, running_turn, set_turn
+from .envelope import Envelope
+
+if TYPE_CHECKING:
+    from .cell import Cell
+
+
+class _Undone(Exception):
+    """Rolls back the turn of a block that has raised."""
+
+
+class ExplicitTurn:
+    """One block. It is also the sink of its stand-in's message, and so learns whether the turn was saved."""
+
+    def __init__(self, cell: Cell) -> None:
+        """Prepare a turn of the actor in `cell`."""
+        self._cell = cell
+        self.peer = cell.host.node_id
+        self.task = asyncio.current_task()
+        self._outer: Turn | None = None
+        self._granted: asyncio.Future[int] = cell.host.loop.create_future()
+        self._left: asyncio.Future[bool] = cell.host.loop.create_future()
+        """Whether the block ended without an exception."""
+        self._ended: asyncio.Future[BaseException | None] = cell.host.loop.create_future()
+
+    async def __aenter__(self) -> None:
+        """Wait for the turn."""
+        cell = self._cell
+        self.task, self._outer = asyncio.current_task(), running_turn()
+        own = self._outer if self._outer is not None and self._outer[0] is cell else None
+        self._check(own)
+        name, trace = ("turn", None) if own is None else (own[2][0].name, own[2][TRACE])
+        message = Message(cell.kind.name, name, self._stand_in, False, HandlerOptions(), False, cell.kind.is_durable)
+        self.envelope: Envelope = (message, (), None, self, 0, math.inf, (), trace)
+        cell.request_turn(self)
+        guard = None
+        if own is not None and self._holds_actor(own[1]):
+            patience = min(own[2][DEADLINE] - monotonic(), cell.host.router.ask_timeout)
+            guard = cell.host.loop.call_later(patience, self._suspect_deadlock, own[1])
+        try:
+            number = await self._granted
+        except BaseException:
+            self._left.set_result(False)
+            raise
+        finally:
+            if guard is not None:
+                guard.cancel()
+        set_turn((cell, number, self.envelope if own is None else own[2]))  # the call's caller and deadline stay
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        """Wait until the turn is saved or rolled back, and raise if it could not be saved."""
+        set_turn(self._outer)
+        self._left.set_result(error is None)
+        if not isinstance(error, GeneratorExit) and (failure := await self._ended) is not None and error is None:
+            raise failure
+
+    def _check(self, own: Turn | None) -> None:
+        cell = self._cell
+        if not cell.is_sound or (own is not None and own[1] < cell.first_turn):
+            raise self._is_over()
+        if own is not None and own[2][0].options.read_only and cell.is_running(own[1]):
+            raise RuntimeError(
+                f"context.turn() was called in {cell.name}.{own[2][0].name}, which is read_only: mark it "
+                f"@handler(background=True) instead"
+            )
+        holders = [cell.task, cell.lifespan and cell.lifespan.task]
+        if own is not None and self._holds_actor(own[1]):
+            if cell.side is not None and own[1] in cell.side:
+                holders.append(cell.side[own[1]][1])
+            elif cell.requests:
+                holders.append(cell.requests[0].task)
+        if self.task in holders:
+            raise self._inside_turn()
+
+    def _holds_actor(self, turn: int) -> bool:
+        cell = self._cell
+        return cell.is_running(turn) and (cell.side is None or turn not in cell.side or cell.side.blocks(turn))
+
+    def _suspect_deadlock(self, turn: int) -> None:
+        """Give up if the handler that started this task still runs after its time: it probably awaits the task."""
+        if self._holds_actor(turn) and not self._granted.done():
+            self._granted.set_exception(self._inside_turn())
+
+    def _inside_turn(self) -> RuntimeError:
+        return RuntimeError(
+            f"context.turn() would wait for itself: it was called inside a turn of {self._cell.name}, or in a task "
+            f"that the turn awaits. Leave it out there, or mark the handler @handler(background=True)"
+        )
+
+    def _is_over(self) -> ActorStopped:
+        name = self._cell.name
+        what = f"context.turn() came too late: the activation of {name} on node {self.peer} has ended or was replaced"
+        return ActorStopped(what, certainty=NOT_SENT, actor=name, node=self.peer)
+
+    # ---- for the cell ----------------------------------------------------------------------------
+
+    def may_begin(self) -> bool:
+        """Return whether the block still waits, and can have its turn. If it cannot, it gets an error."""
+        if not self._cell.is_sound and not self._granted.done():
+            self._granted.set_exception(self._is_over())
+        return not self._granted.done()
+
+    async def run(self, turn: Awaitable[Any]) -> None:
+        """Await the stand-in's turn. The exception of a block is its own business, and is not raised here."""
+        with contextlib.suppress(_Undone):
+            await turn
+        self.reply(0, None)
+
+    async def _stand_in(self, _actor: object) -> None:
+        if not self._granted.done():
+            self._granted.set_result(self._cell.turn)
+        cancelled: asyncio.CancelledError | None = None
+        while not self._left.done():
+            try:
+                await asyncio.shield(self._left)
+            except asyncio.CancelledError as error:  # the turn lasts until the block has ended
+                if self._cell.host.runners.is_closed or self.task is None:
+                    raise
+                cancelled = error
+                self.task.cancel()
+        if cancelled is not None:
+            raise cancelled
+        if not self._left.result():
+            raise _Undone
+
+    def reply(self, number: int, value: Any) -> None:
+        """Report that the turn has ended."""
+        if not self._ended.done():
+            self._ended.set_result(None)
+
+    def fail(self, number: int, error: BaseException) -> None:
+        """Report that the turn could not begin, or was not saved."""
+        if not self._granted.done():
+            self._granted.set_exception(error)
+        if not self._ended.done():
+            self._ended.set_result(error)
+
+    item = reply
+
+    def end(self, number: int) -> None:
+        """Do nothing: the stand-in does not stream."""

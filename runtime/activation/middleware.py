@@ -1,0 +1,106 @@
+"""Middleware: the application's functions that run around each of its handlers."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError
+
+from ...actors.actor import Actor
+from ...discovery.partitions.groups import BUILT_IN
+from .context import ActivationContext, caller_of
+from .envelope import Envelope
+from .handlers import Invoke
+
+if TYPE_CHECKING:
+    from ...security.identity import Identity
+    from .cell import Cell
+
+
+class Call:
+    """A call that is about to be handled, as a middleware sees it: ``async def f(call: Call, proceed: Proceed)``."""
+
+    __slots__ = ("_cell", "_envelope")
+
+    def __init__(self, cell: Cell, envelope: Envelope) -> None:
+        """Describe a message of an activation. Only the runtime creates calls."""
+        self._cell = cell
+        self._envelope = envelope
+
+    @property
+    def actor(self) -> type[Actor]:
+        """The actor's class."""
+        return self._cell.kind.actor.cls
+
+    @property
+    def key(self) -> Any:
+        """The key of a keyed actor; the name of a spawned one."""
+        return ActivationContext(self._cell).key
+
+    @property
+    def method(self) -> str:
+        """The handler's name."""
+        return self._envelope[0].name
+
+    @property
+    def args(self) -> tuple[Any, ...]:
+        """The positional arguments."""
+        return tuple(self._envelope[1])
+
+    @property
+    def kwargs(self) -> dict[str, Any]:
+        """The keyword arguments."""
+        return dict(self._envelope[2] or {})
+
+    @property
+    def caller(self) -> Identity | None:
+        """The client or HTTP user that made the call; None for calls from inside the cluster."""
+        return caller_of(self._envelope)
+
+    def __repr__(self) -> str:
+        """Show the actor and the method."""
+        return f"<call {self._cell.name}.{self.method}>"
+
+
+Proceed = Callable[[], Awaitable[Any]]
+"""Runs the rest of a call, and gives the handler's result. For a stream it gives None, after the last item."""
+
+Middleware = Callable[[Call, Proceed], Awaitable[Any]]
+
+
+def checked_middleware(given: Iterable[Middleware]) -> tuple[Middleware, ...]:
+    """Return the functions of a ``middleware=`` argument.
+
+    Raises:
+        ConfigError: If it is not a list of async functions with two parameters.
+    """
+    if not isinstance(given, Iterable):
+        raise ConfigError(f"Node(middleware={given!r:.200}): it takes a list of functions")
+    functions = tuple(given)
+    for function in functions:
+        try:
+            inspect.signature(function).bind(None, None)
+            fits = not inspect.isasyncgenfunction(function) and not inspect.isclass(function)
+        except (TypeError, ValueError):
+            fits = False
+        if not fits or (inspect.isfunction(function) and not inspect.iscoroutinefunction(function)):
+            raise ConfigError(f"Node(middleware=…): {function!r} is not an `async def` that takes (call, proceed)")
+    return functions
+
+
+def around(invoke: Invoke, middleware: Middleware) -> Invoke:
+    """Return `invoke`, with `middleware` around the application's handlers."""
+
+    async def run(cell: Cell, envelope: Envelope) -> Any:
+        value = await middleware(Call(cell, envelope), lambda: invoke(cell, envelope))
+        if envelope[0].streams and (sink := envelope[3]) is not None:
+            sink.end(envelope[4])  # in case the middleware has not proceeded; a second end is ignored
+        return value
+
+    def intercepting(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
+        is_own = envelope[0].attribute is None or cell.kind.name.startswith(BUILT_IN)
+        return invoke(cell, envelope) if is_own else run(cell, envelope)
+
+    return intercepting

@@ -1,0 +1,156 @@
+"""Context variables that follow calls, and the application's functions around its handlers."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from contextvars import ContextVar
+from typing import Any
+from uuid import UUID
+
+import pytest
+from structlog.testing import capture_logs
+
+from ringcast import (
+    Actor,
+    Call,
+    Client,
+    CodecError,
+    ConfigError,
+    DurableActor,
+    Node,
+    Proceed,
+    WrongArguments,
+    handler,
+    tell,
+)
+from ringcast.testing import cluster, simulated
+
+request_id: ContextVar[Any] = ContextVar("request_id", default=None)
+seen: list[Any] = []
+
+
+@pytest.fixture(autouse=True)
+def _nothing_seen() -> None:  # pyright: ignore[reportUnusedFunction]
+    seen.clear()
+
+
+class Desk(Actor, expose=True):
+    async def get(self, hops: int = 0) -> Any:
+        if hops:
+            return await self.context.ref(Desk, self.context.key + 1).get(hops - 1)
+        return request_id.get()
+
+    async def log(self) -> None:
+        self.context.log.warning("asked")
+
+    async def note(self) -> None:
+        seen.append(request_id.get())
+
+    @handler(background=True)
+    async def feed(self) -> AsyncIterator[Any]:
+        await asyncio.sleep(0.1)
+        yield request_id.get()
+
+
+class Ledger(DurableActor[int], expose=True):
+    async def add(self, n: int) -> int:
+        self.state += n
+        await tell(self.context.ref(Desk, 0).note)
+        return self.state
+
+
+@simulated
+async def test_values_follow_asks_tells_and_streams_and_no_other_call() -> None:
+    async def scenario(node: Node) -> None:
+        for key, value in enumerate(["ä-1", 2, UUID(int=3), ("t", 4), ["five"], "six"]):
+            desk, token = node.ref(Desk, key), request_id.set(value)
+            assert [await desk.get(hops=6), *[one async for one in desk.feed()]] == [value, value]
+            await tell(desk.note)
+            await node.ref(Ledger, key).add(1)
+            request_id.reset(token)
+            assert await desk.get() is None
+            await asyncio.sleep(0.1)
+            assert [seen.pop(), seen.pop()] == [value, value]
+
+    async with cluster(3, carry=[request_id]) as c:
+        await c.node(0).run(scenario)
+
+
+async def test_values_are_logged_and_bounded(tmp_path: Any) -> None:
+    async with Node(cluster=tmp_path.name, discovery=[], carry=[request_id]) as node:
+        request_id.set("r-1")
+        with capture_logs() as logs:
+            await node.ref(Desk, 0).log()
+        assert [(line["request_id"], "r-1" in line["trace"]) for line in logs] == [("r-1", False)]
+        for value, why in (("x" * 1000, "the most is 900"), (object(), "request_id")):
+            request_id.set(value)
+            with pytest.raises(CodecError, match=why):
+                await node.ref(Desk, 0).get()
+
+
+async def outer(call: Call, proceed: Proceed) -> Any:
+    seen.append((call.actor, call.key, call.method, call.args, call.kwargs, request_id.get()))
+    if call.key == 9:
+        raise PermissionError(repr(call))
+    if call.key == 8:
+        return "instead"
+    value = await proceed()
+    if value == 13:
+        raise ValueError("unlucky")
+    return value
+
+
+async def inner(call: Call, proceed: Proceed) -> Any:
+    seen.append(call.caller and call.caller.role)
+    return await proceed()
+
+
+@simulated
+async def test_middleware_runs_around_the_applications_handlers_inside_the_transaction() -> None:
+    async def scenario(node: Node) -> None:
+        request_id.set("r")
+        async with node.lock("built in"):
+            assert await node.ref(Desk, 1).get(hops=0) == "r"
+        assert seen == [(Desk, 1, "get", (), {"hops": 0}, "r"), None]
+        with pytest.raises(PermissionError, match=r"Desk\[9\].get"):
+            await node.ref(Desk, 9).get()
+        with pytest.raises(WrongArguments):
+            await node.ref(Desk, 1).get(1, 2)  # type: ignore[call-arg]
+        assert await node.ref(Desk, 8).get() == "instead"
+        assert [[one async for one in node.ref(Desk, key).feed()] for key in (1, 8)] == [["r"], []]
+        with pytest.raises(ValueError, match="unlucky"):
+            await node.ref(Ledger, 1).add(13)
+        assert await node.ref(Ledger, 1).add(1) == 1
+
+    async with cluster(2, carry=[request_id], middleware=[outer, inner]) as c:
+        await c.node(0).run(scenario)
+
+
+async def test_a_client_carries_values_but_no_identity(tmp_path: Any) -> None:
+    options: dict[str, Any] = {"cluster": tmp_path.name, "carry": [request_id]}
+    async with Node(discovery=[], middleware=[inner], **options) as node, Client([node.address], **options) as client:
+        request_id.set("from a client")
+        assert await client.ref(Desk, 0).get(1) == "from a client"
+        assert seen == ["client", None]
+        await tell(client.ref(Desk, 0).note)
+        request_id.set(None)
+        assert await client.ref(Desk, 0).get() is None
+        assert "from a client" in seen
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"carry": request_id},
+        {"carry": ["request_id"]},
+        {"carry": [request_id, ContextVar[str]("request_id")]},
+        {"middleware": inner},
+        {"middleware": [shutil.copyfile]},
+        {"middleware": [asyncio.current_task]},
+    ],
+)
+def test_wrong_options_are_refused_when_the_node_is_made(options: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError, match=next(iter(options))):
+        Node(discovery=[], **options)
