@@ -43,13 +43,15 @@ class Dict(ABC, Generic[K, V]):
     async def pop(self, key: K, default: Any = None) -> Any:
         """Remove `key` and return its value, or `default` if it has none. A value that does not load stays."""
 
-    @abstractmethod
+    # Methods with a body are not abstract, so that an application's own stand-in for a dict need not have them.
+
     async def discard(self, key: K) -> bool:
         """Remove `key` without loading its value, and return whether it had one."""
+        raise NotImplementedError
 
-    @abstractmethod
     async def clear(self) -> None:
         """Remove all values. This is no transaction: a value that is set meanwhile may stay."""
+        raise NotImplementedError
 
     @abstractmethod
     async def setdefault(self, key: K, value: V) -> V:
@@ -80,13 +82,13 @@ class Dict(ABC, Generic[K, V]):
             TypeError: If the value is a number, and the result a number that the dict cannot hold.
         """
 
-    @abstractmethod
     async def mutate(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Like `update`, but only what `fn` changes in place is stored, whatever it returns."""
+        raise NotImplementedError
 
-    @abstractmethod
     async def transform(self, key: K, fn: Callable[Concatenate[V, P], V], /, *args: P.args, **kwargs: P.kwargs) -> V:
         """Like `update`, but the result of `fn` is always the new value. Raise `TypeError` if it has another type."""
+        raise NotImplementedError
 
     @abstractmethod
     async def reduce(self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:

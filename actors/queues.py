@@ -78,14 +78,16 @@ class Queue(QueueWriter[T]):
         own. A plain function runs on the event loop, so it must not block.
         """
 
+    # Methods with a body are not abstract, so that an application's own stand-in for a queue need not have them.
+
     @property
-    @abstractmethod
     def try_number(self) -> int:
         """Which try of its item the caller is running, from 1. Read it in a `take` block or a handler of `serve`.
 
         Raises:
             RuntimeError: If the caller is not handling an item of this queue.
         """
+        raise NotImplementedError
 
     @abstractmethod
     async def waiting(self) -> int:
@@ -103,21 +105,21 @@ class Queue(QueueWriter[T]):
     async def drop(self, failed: FailedItem[T] | str) -> bool:
         """Delete a failed item. Takes it or its id; returns whether it was still there."""
 
-    @abstractmethod
     async def cancel(self, id: ActorKey) -> bool:
         """Delete the waiting item that was put with this `id`, which can then be used again.
 
         Returns:
             Whether it was waiting. An item that is taken, done or put aside is not affected.
         """
+        raise NotImplementedError
 
-    @abstractmethod
     async def clear(self) -> int:
         """Delete the waiting items, also delayed ones, and return their number. Taken and failed items stay."""
+        raise NotImplementedError
 
-    @abstractmethod
     async def delete(self) -> None:
         """Delete all items, also taken and failed ones, and forget the ids of puts. The name can be used again."""
+        raise NotImplementedError
 
 
 class QueueOptions(SchemaOptions, total=False):

@@ -42,7 +42,7 @@ class Inbox(ABC, Generic[T]):
     Attributes:
         missed: The number of messages that this subscriber is known to have missed.
         on_missed: A plain function that is called with each increase of `missed`, or None.
-        try_number: Which try of the latest message this is, from 1. Only a cursor of a kept topic tries again.
+        try_number: Which try of the latest message this is, from 1. It is counted on nodes, by kept topics' cursors.
     """
 
     missed: int = 0

@@ -87,7 +87,7 @@ def list_queues(options: QueryOptions) -> None:
     rows.sort(key=lambda row: (row["name"], not row["durable"]))
     silent = unanswered(replies)
     if options.as_json:
-        print_json({"queues": rows, "unanswered": silent})
+        print_json({"queues": rows, "silent": silent})
     else:
         columns = "waiting", "taken", "failed", "node"
         cells = ((row["name"], "store" if row["durable"] else "memory", *map(row.get, columns)) for row in rows)

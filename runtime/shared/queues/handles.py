@@ -155,12 +155,16 @@ class QueueHandle(Handle, Queue[T]):
         while not (service.host.is_leaving or task.cancelling()):
             taking, item = await self._next()
             service.serving[task] = True
+            # In a task of its own, because a handler can cancel its task, or leave it marked as being cancelled.
+            call = asyncio.create_task(self._handle(handle, taking, item))
             try:
-                # In a task of its own, because a handler can cancel its task, or leave it marked as being cancelled.
-                await asyncio.create_task(self._handle(handle, taking, item))
+                await call
             except BaseException as error:
                 if task.cancelling() or not isinstance(error, Exception | asyncio.CancelledError):
-                    taking.release()
+                    if call.done() and not call.cancelled() and call.exception() is None:
+                        taking.finish()  # the cancellation came just after the handler had returned
+                    else:
+                        taking.release()
                     raise
                 self._log_failure(taking, error)
                 taking.fail(error, self._backoff)
