@@ -330,6 +330,8 @@ class ClientLink(Link):
                     self._router.pull(call.number, count)
             case [wire.ACK, int() as count] if self.connection is not None and count > 0:
                 self.connection.acknowledged(count)
+            case [wire.RECEIPT, True]:
+                self.receipt(True)
             case [wire.BYE]:
                 self._on_bye()
             case [wire.HOLD, *_]:

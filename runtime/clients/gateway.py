@@ -190,6 +190,7 @@ class Gateway:
             "in_flight": self.config.client_in_flight_bytes,
             "pledge": link.renewal_token,
             "carry": True,
+            "receipts": True,
         }
         transport.write(framed(answer))
         room = hello.get("in_flight")

@@ -120,6 +120,13 @@ class GatewayLink(Link):
         names = message.class_name, message.name
         return self.pack_parts([wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried])
 
+    def say_bye(self) -> None:
+        """Tell the node that no more calls follow. It confirms the last tells before it closes the connection."""
+        self.flush()
+        if self.receipts is not None:
+            self.receipts.request()
+        self.send_frame([wire.BYE])
+
     def _reserve(self) -> int:
         """Disable `Trickle`: a gateway returns credit when it forwards a call, not when the call is dequeued."""
         return 0
@@ -180,6 +187,8 @@ class GatewayLink(Link):
             case [wire.AUTHORITIES, bytes() as nodes]:
                 if self.identity is not None and self.identity.allow is None:  # only from unrestricted nodes
                     self._uplink.credentials.learn(nodes)
+            case [wire.RECEIPT, False]:
+                self.receipt(False)
             case [wire.HOLD, bool() as held]:
                 self.hold_back("peer", held)
             case [wire.BYE, *reason]:
@@ -374,7 +383,8 @@ class Uplink:
             self.gateway.renewal_token = str(hello.get("pledge", ""))
             self.gateway.takes_carried = hello.get("carry") is True
             connection.room = room
-            self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message))
+            has_receipts = hello.get("receipts") is True
+            self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message), has_receipts=has_receipts)
             self.log.debug("connected", node=node, address=address)
             assert identity is not None, "a connected node has presented a certificate"
             link, left = self.gateway, max(identity.until - unix_time(), 0.0)
@@ -432,7 +442,7 @@ class Uplink:
 
     def dismissed(self, link: GatewayLink, why: str) -> None:
         """Retire a link: new calls use a new connection, while pending replies still arrive on the old one."""
-        link.send_frame([wire.BYE])
+        link.say_bye()
         if link is self.gateway and not self._stopped:
             self.log.info("dismissed", node=self.node, reason=why)
             self.node = None
@@ -469,7 +479,7 @@ class Uplink:
         for link in links:
             for number in pending if patience else ():
                 link.send_frame([wire.CANCEL, number, False])
-            link.send_frame([wire.BYE])
+            link.say_bye()
             link.flush()
         try:
             async with asyncio.timeout(patience):

@@ -72,6 +72,7 @@ class Handshake:
             "in_flight": self._config.link_in_flight_bytes,
             "dials": dials,
             record_lists.HELLO_KEY: True,
+            "receipts": True,
             "accepts": list(self._trust.accepted),
         }
 

@@ -7,9 +7,13 @@ does the sending.
 
 from __future__ import annotations
 
+import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+import msgpack
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError
@@ -17,7 +21,7 @@ from ringcast.logger import get_logger
 
 from ...actors.messages import Message
 from ...actors.naming import NAME_MAX
-from ...actors.ref import is_spawned, unknown_messages
+from ...actors.ref import display, is_spawned, unknown_messages
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.msgpack_check import SHORT, SMALL, check_msgpack
 from ...security.identity import Identity
@@ -27,11 +31,14 @@ from ..activation.runner import SLICE
 from ..codec.codec import Codec
 from ..flow.in_flight import LIGHT, SMALL_BATCH, Account, Weighed
 from ..flow.refusals import not_held_back
+from ..flow.slices import TASK, Job
 from ..flow.trickle import Trickle
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
+from ..transport.turn_effects import outline
 from .calls import Call, Parcel, unencodable
 from .outbound import NO, READ, Outbound
+from .receipts import Receipts, may_be_tell
 from .route import Route
 
 if TYPE_CHECKING:
@@ -96,13 +103,14 @@ class Link(Outbound):
 
     # ---- the connection --------------------------------------------------------------------------
 
-    def up(self, connection: Connection, codec: Codec, max_message: int) -> None:
+    def up(self, connection: Connection, codec: Codec, max_message: int, *, has_receipts: bool = False) -> None:
         """Attach a connection that has completed its handshake, closing any previous one."""
         if self.connection is not None:
             self.down(self.connection, "the connection was replaced by a newer one")
         self.use(codec)
         self.max_message = max_message
         self.connection = connection
+        self.receipts = Receipts(self.loop, partial(self.send_control, [wire.RECEIPT, True])) if has_receipts else None
         self.set_identity(connection.identity)
         connection.link = self
         connection.unpacker = codec.unpacker(wire.MAX_BATCH * 2)
@@ -146,6 +154,7 @@ class Link(Outbound):
         self.is_held = False
         self.account.reset()
         self.trouble = why
+        self._report_unconfirmed(why)
         self._out.clear()
         self._behind.clear()
         if self._gathers == READ:  # closed in the middle of a read, so `end_read` may never be called
@@ -153,6 +162,30 @@ class Link(Outbound):
         connection.close()
         self.incoming.link_lost(self)
         self.router.routes.link_down(self, why)
+
+    def _report_unconfirmed(self, why: str) -> None:
+        """Record the tells that a closed connection may have lost as dead letters. A peer that says BYE reads on."""
+        receipts, self.receipts = self.receipts, None
+        frames = [*(receipts.close() if receipts else ()), *filter(may_be_tell, self._out)]
+        if not frames or self.has_sent_bye or self.router.host.ended is not None:
+            return
+        reason = f"it may have been lost: the connection to node {self.peer} ended before it was confirmed ({why})"
+        defined = dict(self._defined)
+
+        def report() -> Job:
+            for frame in frames:
+                if (told := _told(outline(frame), defined, self.codec)) is not None:
+                    self.router.host.dead.add(*told, reason)
+                yield TASK
+
+        self.router.host.run_in_slices(report())
+
+    def receipt(self, is_request: object) -> None:
+        """Answer the peer's request for a receipt, or take its answer."""
+        if is_request is True:
+            self.send_control([wire.RECEIPT, False])
+        elif self.receipts is not None:
+            self.receipts.confirmed()
 
     def connect_soon(self) -> None:
         """Start connecting in the background, if necessary."""
@@ -409,6 +442,8 @@ class Link(Outbound):
                 self.incoming.for_client(self, frame)
             case wire.HOLD:
                 self.hold_back("peer", frame[1] is True)
+            case wire.RECEIPT:
+                self.receipt(frame[1])
             case wire.BYE:
                 self.trouble = "the node has left the cluster"
                 self.has_sent_bye = True
@@ -461,6 +496,20 @@ class Link(Outbound):
     def _grant_one(self, message_number: int, key: Any) -> None:
         _, message = self.messages[message_number]
         self.grant(message, key, 1)
+
+
+def _told(frame: list[Any], defined: dict[int, Message], codec: Codec) -> tuple[str, str] | None:
+    """Return the actor and the method of a frame's `outline`, if it is a tell."""
+    match frame:
+        case [wire.TELL | wire.TELL_X, number, key, *_]:
+            class_name, method = defined[number].class_name, defined[number].name
+        case [wire.CALL, 0, class_name, method, key, *_]:
+            pass
+        case _:
+            return None
+    with contextlib.suppress(CodecError):  # a tuple or UUID is still packed
+        key = codec.unpack(cast("Any", msgpack).packb(key))
+    return display(class_name, key), method
 
 
 _FOREVER = float("inf")

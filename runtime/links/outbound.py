@@ -26,6 +26,7 @@ from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
 from .calls import PLAIN, Parcel, cannot_travel, size_of, unencodable
+from .receipts import Receipts, may_be_tell
 
 if TYPE_CHECKING:
     from ..transport.connection import Connection
@@ -76,6 +77,7 @@ class Outbound:
         "pack_parts",
         "peer",
         "reads_record_lists",
+        "receipts",
         "router",
     )
 
@@ -118,6 +120,8 @@ class Outbound:
         """The value of `account.waiting` at the start of the current read."""
         self._defined: dict[int, Message] = {}
         self.reads_record_lists = False
+        self.receipts: Receipts | None = None
+        """None without a connection, and for a peer of an earlier release."""
         self.use(codec)
 
     def use(self, codec: Codec) -> None:
@@ -259,6 +263,8 @@ class Outbound:
             controls, self._controls = self._controls, 0
             connection = self.connection
             if out and connection is not None:
+                if self.receipts is not None:
+                    self.receipts.written(out)
                 connection.write(out, len(out) > controls)
 
     # ---- without a lease -------------------------------------------------------------------------
@@ -296,6 +302,8 @@ class Outbound:
         out, self._out = self._out, []
         self._controls = 0
         if out:
+            if self.receipts is not None:
+                self.receipts.written(out)
             connection.write(out)
         connection.drop_effects()
         connection.send_pieces()
@@ -382,7 +390,13 @@ class Outbound:
         number = connection.next_bulk()
         self.flush()  # earlier frames, such as the message's definition, must arrive first
 
+        receipts = self.receipts if may_be_tell(frame) else None
+        if receipts is not None:
+            receipts.sending[number] = frame
+
         def sent() -> None:
+            if receipts is not None:
+                receipts.written([receipts.sending.pop(number)])
             if route is not None:
                 self.loop.call_soon(self._bulk_sent, route)
             if then is not None:

@@ -20,6 +20,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ringcast.delays import delays
 from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
@@ -300,7 +301,7 @@ class Peers:
 
     async def _connect(self, link: Link) -> None:
         """Dial with backoff until either side has connected or the link is removed."""
-        delay = FIRST_RETRY
+        pauses = delays(FIRST_RETRY, LAST_RETRY, self._rng)
         while not link.is_up and self.links.get(link.peer) is link:
             self._attempted.add(link)
             try:
@@ -309,14 +310,13 @@ class Peers:
                 if link.trouble != str(error):  # log each reason once, not on every retry
                     self.log.warning("a peer refused the connection", peer=link.peer, reason=str(error))
                 link.trouble = str(error)
-                delay = LAST_RETRY
+                pauses = delays(LAST_RETRY, LAST_RETRY, self._rng)
             except (OSError, TimeoutError, Unreachable) as error:
                 link.trouble = str(error) or type(error).__name__
             finally:
                 self._attempted.discard(link)
             if not link.is_up:
-                await asyncio.sleep(delay * (0.75 + self._rng.random() / 2))
-                delay = min(delay * 2, LAST_RETRY)
+                await asyncio.sleep(next(pauses))
 
     async def _attempt(self, link: Link) -> None:
         member = self._kinds.members.get(link.peer)
@@ -488,7 +488,7 @@ class Peers:
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
         codec = codec.with_scripts(own=hello.get("script") != main_module_name())
         link.reads_record_lists = hello.get(record_lists.HELLO_KEY) is True
-        link.up(connection, codec, self.handshake.max_message(hello))
+        link.up(connection, codec, self.handshake.max_message(hello), has_receipts=hello.get("receipts") is True)
         self.on_up(link.peer)
 
     # ---- shutdown ----------------------------------------------------------------------------

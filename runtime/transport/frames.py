@@ -25,6 +25,7 @@ that a request is packed and unpacked in one step.
     BULK        bulk, [length, …]       a large message begins: a packed frame and its buffers
     ACK         count                   `count` bytes of pieces were received
     HOLD        held                    asks the peer to pause or resume new messages
+    RECEIPT     is request              asks the peer to confirm all earlier frames, or does so; if both hellos offer it
     BYE         [reason]                the sender sends nothing more: it leaves, or knows that the peer has left
 
 `message` is the sender's number of a (class, method) pair; DEFINE comes first on each connection.
@@ -40,7 +41,7 @@ Only the actor's owner decodes the arguments, after it has authorized the call.
     AUTHORITIES certificates                                                      node to client
     FOR_CLIENT  number, class, method, key, ttl_ms, view, [sealed, caller, told, trace, origin, hops, idempotency]
 
-REPLY, ERROR, ITEM, END, PULL, BULK, ACK and BYE are as between nodes. The number of a tell is 0
+REPLY, ERROR, ITEM, END, PULL, BULK, ACK, RECEIPT and BYE are as between nodes. The number of a tell is 0
 at the client. FOR_CLIENT carries a call from the gateway to the owner; its replies are sealed, too.
 """
 
@@ -100,6 +101,7 @@ CALL: Final = 19
 FOR_CLIENT: Final = 20
 AUTHORITIES: Final = 21
 HOLD: Final = 22
+RECEIPT: Final = 23
 
 
 def framed(hello: dict[str, Any]) -> bytes:

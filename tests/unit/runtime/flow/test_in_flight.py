@@ -218,6 +218,28 @@ async def test_no_more_than_a_reserve_is_sent_during_a_hold_however_many_actors_
     await eventually(lambda: account_of(place).bytes == 0 and not link_of(place.node, place.owner).is_held)
 
 
+@in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
+async def test_a_sender_that_outruns_the_hold_keeps_to_the_reserve_once_it_arrives(place: Place) -> None:
+    slows, link = [place.node.ref(Slow, n) for n in range(300)], link_of(place.node, place.owner)
+    begun: list[asyncio.Future[Any]] = [submit(slow.take, "gate", b"") for slow in slows]
+    await gates.entered("gate")
+    hold_back, before = link.hold_back, list[int]()
+
+    def note_hold(holder: str, held: bool) -> None:
+        before.append(sum(one.done() for one in begun))
+        hold_back(holder, held)
+
+    link.hold_back = note_hold  # type: ignore[method-assign]
+    while not link.is_held:
+        begun += [asyncio.ensure_future(tell(slow.note, b"")) for slow in slows]
+        await asyncio.sleep(0)
+    begun += [asyncio.ensure_future(tell(slow.note, b"")) for slow in slows for _ in range(2 * FEW)]
+    await asyncio.wait(begun, timeout=0.2)
+    assert sum(one.done() for one in begun) - before[0] <= LIMIT // 4 // LIGHT
+    gates.let_go("gate")
+    await asyncio.gather(*begun)
+
+
 async def test_nothing_new_is_sent_during_a_hold_while_the_line_is_full() -> None:
     async with a_place(REMOTE) as place:
         link, idle = link_of(place.node, place.owner), place.node.ref(Slow, "idle")
