@@ -51,6 +51,8 @@ def adapter_of(cls: type[Any]) -> Adapter | None:
         return Adapter(lambda value: [value.numerator, value.denominator], lambda it: cls(it[0], operator.index(it[1])))
     if derives(cls, "msgspec", "Raw"):
         return Adapter(bytes, cls)
+    if derives(cls, "msgspec", "UnsetType"):
+        return Adapter(lambda _: None, lambda _: sys.modules["msgspec"].UNSET)
     if derives(cls, "msgspec.msgpack", "Ext"):
         return Adapter(lambda value: [value.code, bytes(value.data)], lambda parts: cls(*parts))
     if any(derives(cls, "pydantic.types", name) for name in ("Secret", "SecretStr", "SecretBytes")):
@@ -165,7 +167,7 @@ def _field_library(cls: type[Any], name: str, kind: str) -> Any:
     schema: Any = cls.__pydantic_core_schema__
     definitions: list[Any] = schema.get("definitions", [])
     config, is_root = None, False
-    while "fields" not in schema and not is_root:
+    while schema["type"] not in ("model-fields", "dataclass-args") and not is_root:
         config, is_root = schema.get("config", config), schema.get("root_model", False)
         schema = schema.get("schema") or next(one for one in definitions if one["ref"] == schema["schema_ref"])
     fields: Any = {"root": {"schema": schema}} if is_root else schema["fields"]

@@ -62,6 +62,8 @@ from .outdated import Outdated, renamed
 from .record_lists import SHORTEST, CompactFrame, Flatten, RecordList, flattener, replaced
 from .records import (
     RECORD_CODES,
+    content_of,
+    fields_in,
     is_frozen_record,
     is_plain_model,
     model_maker,
@@ -462,15 +464,23 @@ class Codec(Decoder):
         for refusal in (self._refusal, self._unpack_refusal, self._variant(allow_pickle=False)._refusal):
             for root, value in values.items():
                 if refusal(value) is not None:
-                    return explain(value, root, refusal)
+                    return explain(value, root, refusal, self._written_fields)
         root = next(iter(values))
         if is_deeper_than(_REMAINING_DEPTH_MAX, values):  # too deep only together with the frame around it
             return CodecError(f"{root} cannot travel: {TOO_DEEP}", root)
-        return explain(values[root], root, self._refusal)
+        return explain(values[root], root, self._refusal, self._written_fields)
 
     def _explain_frame(self, frame: object) -> CodecError:
         self._out_of_band, self._stops_at_large = None, False
-        return explain(frame, "frame", self._refusal)
+        return explain(frame, "frame", self._refusal, self._written_fields)
+
+    def _written_fields(self, value: object) -> list[str]:
+        """Return the steps to the fields of a record that its library writes."""
+        known = content_of(type(value)) if declares_fields(type(value)) else None
+        if known is None:
+            return []
+        fields = fields_in(known[0], self.with_dumped_fields(value, known[1](value)))
+        return [f".{name}" for name, field in fields.items() if type(field) is DumpedField]
 
     def _unpack_refusal(self, value: object) -> str | None:
         try:
@@ -526,7 +536,7 @@ class Codec(Decoder):
             self._constants[cls] = key and (key, {})
         return self._constants.get(cls)
 
-    def _extension(self, value: Any) -> Any:
+    def _extension(self, value: object) -> Any:
         """Encode a value as an extension, using the packer of the next nesting level."""
         depth = self._depth
         if depth == len(self._packers):

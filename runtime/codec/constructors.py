@@ -17,7 +17,7 @@ import enum
 import inspect
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property, partial
 from types import MappingProxyType
@@ -42,7 +42,7 @@ from .records import (
 )
 from .unknown_fields import is_attribute
 
-__all__ = ["construct_error", "construct_record", "trust_clients"]
+__all__ = ["construct_error", "construct_record", "guarded", "trust_clients"]
 
 C = TypeVar("C", bound=type)
 Values = dict[str, Any]
@@ -108,8 +108,11 @@ def trust_clients(*names: str) -> Callable[[C], C]:
             raise TypeError(f"@trust_clients is for records, not {cls!r}; write it above @dataclass")
         if code == Code.NAMEDTUPLE and names:
             raise TypeError(f"{cls.__qualname__} is a named tuple, whose fields cannot be set: write @trust_clients()")
+        known = (
+            (*declared_names(code, cls), *slot_names(cls), *getattr(cls, "__private_attributes__", ())) if names else ()
+        )
         for name in names:
-            if name not in (*declared_names(code, cls), *slot_names(cls)) and not is_attribute(cls, name):
+            if name not in known and not is_attribute(cls, name):
                 raise TypeError(f"trust_clients({name!r}): {cls.__qualname__} has no such field")
         setattr(cls, _TRUSTED, frozenset({*getattr(cls, _TRUSTED, ()), *names}))
         setattr(cls, _TRUSTED_WHOLE, not names)
@@ -130,7 +133,7 @@ def construct_record(code: int, cls: type[Any], content: Any, attributes: Any) -
         if attributes and code in (Code.DATACLASS, Code.STRUCT):
             restore_attributes(record, attributes)
         return record
-    return _guarded(cls, lambda: _as_sent(make(cls, content), code, content, attributes))
+    return guarded(cls, lambda: _as_sent(make(cls, content), code, content, attributes))
 
 
 def _as_sent(made: Any, code: int, content: Any, attributes: Values) -> object:
@@ -176,10 +179,11 @@ def construct_error(cls: type, content: Any) -> BaseException:
     Raises:
         CodecError: If the constructor rejects the arguments or cannot be called with them.
     """
-    return cast("BaseException", _guarded(cls, partial(_error, cls, content)))
+    return cast("BaseException", guarded(cls, partial(_error, cls, content)))
 
 
-def _guarded(cls: type, make: Callable[[], object]) -> object:
+def guarded(cls: type, make: Callable[[], object]) -> object:
+    """Return ``make()``, which runs code of `cls` on a client's data; raise only `CodecError`."""
     try:
         return make()
     except (CodecError, KeyboardInterrupt):
@@ -355,7 +359,7 @@ def _model(cls: type[Any], content: Any) -> object:
     try:
         made = _construct_checked(cls, given, partial(_validated, cls))
     except Exception:
-        made = _validated_as_dumped(cls, given)
+        made = _validated_otherwise(cls, given, was_set)
         if made is None:
             raise
     object.__setattr__(made, "__pydantic_fields_set__", {name for name in given if name in was_set})
@@ -377,19 +381,21 @@ def _validate(cls: type[Any], values: Values) -> Any:
     return cls.model_validate({form.aliases.get(name, name): value for name, value in values.items()})
 
 
-def _validated_as_dumped(cls: type[Any], values: Values) -> Any:
-    """Validate what the model's serializers write, which validators may expect; None unless that gives `values`."""
-    for mode in ("python", "json"):
-        with contextlib.suppress(Exception):
-            dumped = _dumped(cls, values, mode)
-            made = _validate(cls, dumped if mode == "python" else _with_secrets(dumped, values))
-            if not _changed(made, {name: value for name, value in values.items() if _has_equality(value)}):
-                return made
+def _validated_otherwise(cls: type[Any], values: Values, was_set: Container[str]) -> Any:
+    """Validate other input from which the client may have made a model; return None unless one gives `values`.
+
+    A validator may expect what the model's serializers write, and what a default factory makes need not be valid.
+    """
+    explicit = {name: value for name, value in values.items() if name in was_set}
+    compared = {name: value for name, value in values.items() if _has_equality(value)}
+    for given in (values, explicit) if len(explicit) < len(values) else (values,):
+        secrets = {name: value for name, value in given.items() if hasattr(value.__class__, "get_secret_value")}
+        for mode in (None, "python", "json")[given is values :]:
+            with contextlib.suppress(Exception):
+                made = _validated(cls, given) if mode is None else _validate(cls, _dumped(cls, given, mode) | secrets)
+                if not _changed(made, compared):
+                    return made
     return None
-
-
-def _with_secrets(dumped: Values, values: Values) -> Values:
-    return dumped | {name: value for name, value in values.items() if hasattr(value, "get_secret_value")}
 
 
 def _has_equality(value: object) -> bool:

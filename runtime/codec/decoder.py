@@ -33,7 +33,7 @@ from .buffers import (
     put_together_bytes,
 )
 from .classes import ClassResolver
-from .constructors import construct_error, construct_record
+from .constructors import construct_error, construct_record, guarded
 from .containers import put_together_container
 from .decoded_size import weigh
 from .error_parts import put_together_error
@@ -415,7 +415,9 @@ class Decoder:
 
     def _adapted(self, parts: list[Any]) -> object:
         name, plain = parts
-        return put_together_adapted(self._classes.resolve_adapted(name), plain)
+        cls = self._classes.resolve_adapted(name)
+        load = partial(put_together_adapted, cls, plain)
+        return guarded(cls, load) if self._constructs else load()
 
     def _field(self, parts: list[Any]) -> object:
         owner, name, plain = parts
@@ -424,7 +426,8 @@ class Decoder:
         cls = self._classes.resolve(str(owner))
         if not declares_fields(cls):
             raise CodecError(f"{cls!r} is not a record of pydantic or msgspec here")
-        return load_field(cls, name, plain)
+        load = partial(load_field, cls, name, plain)
+        return guarded(cls, load) if self._constructs else load()
 
     def _records(self, parts: list[Any]) -> object:
         if self._is_stored or not self._is_for_members:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import reprlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from types import ModuleType
 from typing import Any, cast
 
@@ -25,23 +25,27 @@ _STEPS_TO_A_CYCLE = 16
 """Levels to descend into a too deeply nested value in search of a cycle."""
 
 
-def explain(value: object, root: str, refusal: Callable[[object], str | None]) -> CodecError:
+def explain(
+    value: object, root: str, refusal: Callable[[object], str | None], written: Callable[[object], Container[str]]
+) -> CodecError:
     """Return a `CodecError` with the path of the part of `value` that cannot be packed.
 
     Args:
         value: The value that failed. If it has since been mutated and now packs, the error says so.
         root: The start of the path, such as ``args``.
         refusal: Returns the reason why a value cannot be packed, or None if it can.
+        written: Returns the steps to those fields of a record that cannot be packed alone, but with the record.
     """
     path = root
     reason = refusal(value) or "it was changed while it was packed"
     above: set[int] = set()
     while reason != TOO_DEEP or len(above) < _STEPS_TO_A_CYCLE:
         above.add(id(value))
+        skipped = () if reason == TOO_DEEP else written(value)
         for step, part in parts_of(value):
             if id(part) in above:
                 return CodecError(f"{path}{step} cannot travel: the value contains itself", f"{path}{step}")
-            refused = refusal(part)
+            refused = None if step in skipped else refusal(part)
             if refused is not None:
                 path, value, reason = path + step, part, refused
                 break

@@ -192,15 +192,20 @@ def unknown_in(code: int, cls: type[Any], content: Any) -> Fields:
 
 
 def missing_in(code: int, cls: type[Any], content: Any) -> list[str]:
-    """Return the fields of `cls` that a record's content lacks. A named tuple's content has no names to compare."""
+    """Return the fields that a record's content lacks, and that each instance of `cls` has.
+
+    A named tuple's content has no names to compare.
+    """
     if code in (Code.ENUM, Code.NAMEDTUPLE):
         return []
-    missing = [name for name in declared_names(code, cls) if name not in fields_in(code, content)]
-    return [name for name in missing if code != Code.DATACLASS or not _may_be_unset(fields_of(cls)[name])]
+    optional = unset_fields(cls) if code == Code.DATACLASS else {}
+    return [name for name in declared_names(code, cls) if name not in fields_in(code, content) and name not in optional]
 
 
-def _may_be_unset(field: dataclasses.Field[Any]) -> bool:
-    return not field.init and field.default is field.default_factory is dataclasses.MISSING
+def unset_fields(cls: type[Any]) -> dict[str, object]:
+    """Return the fields that a dataclass's constructor may leave unset, with their defaults or ``MISSING``."""
+    fields = fields_of(cls).items()
+    return {name: it.default for name, it in fields if not it.init and it.default_factory is dataclasses.MISSING}
 
 
 def put_together_record(code: int, cls: type[Any], content: Any) -> object:
@@ -214,7 +219,7 @@ def content_of(cls: type[Any]) -> TakeApart | None:
         by_value = issubclass(cls, enum.Flag)  # flag combinations have no names
         return Code.ENUM, operator.attrgetter("value") if by_value else _member_content
     if derives(cls, "pydantic", "BaseModel"):
-        return Code.MODEL, cls.__getstate__
+        return Code.MODEL, cast("Any", cls).__getstate__
     if derives(cls, "msgspec", "Struct"):
         return Code.STRUCT, _struct_content
     if is_namedtuple(cls):

@@ -9,6 +9,7 @@ are an error, because a field may have been renamed: the actor must handle that 
 
 from __future__ import annotations
 
+from dataclasses import MISSING
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -25,6 +26,7 @@ from ..codec.records import (
     missing_in,
     put_together_record,
     restore_attributes,
+    unset_fields,
 )
 from ..codec.unknown_fields import carry, check_not_renamed, unknown_fields
 
@@ -63,7 +65,11 @@ class StateForm:
         self._name = getattr(kind, "__qualname__", str(kind))
         self._fields = self._known_fields()
         self._extras = None if self._code is None else extras_of(self._code, kind)
-        self._is_dict = self._code is Code.DATACLASS and keeps_all_in_dict(kind) and self._extras is None
+        unset = unset_fields(kind) if self._code is Code.DATACLASS else {}
+        self._defaults = {name: default for name, default in unset.items() if default is not MISSING}
+        """Fields that an instance has only from its class. They are stored too, so that their renaming is noticed."""
+        is_plain = self._code is Code.DATACLASS and self._extras is None and not self._defaults
+        self._is_dict = is_plain and keeps_all_in_dict(kind)
 
     def _known_fields(self) -> frozenset[str] | None:
         """Return the names that a stored record may have; None for any."""
@@ -92,6 +98,8 @@ class StateForm:
             return found  # not copied: it is encoded immediately, and a copy would double the cost
         assert self._take_apart is not None
         content: dict[str, Any] = cast("Any", self._take_apart)(state)
+        if self._defaults:
+            content = self._defaults | content
         others = None if self._fields is None else self._by_name(content).keys() - self._fields
         if others and (others := others - unknown_fields(state).keys()):
             raise TypeError(f"{self._name} has no field {min(others)!r}, and only fields are stored: declare it")
@@ -206,7 +214,8 @@ class StateForm:
         fields = self._read(self._by_name(content))
         attributes = None if self._extras is None else fields.pop(_ATTRIBUTES, None)
         if unknown := self._unknown_in(content):
-            check_not_renamed(self._name, unknown, missing_in(self._code, self._kind, content))
+            missing = missing_in(self._code, self._kind, content) + [one for one in self._defaults if one not in fields]
+            check_not_renamed(self._name, unknown, missing)
         state = put_together_record(self._code, self._kind, content)
         if unknown:
             carry(state, unknown)
