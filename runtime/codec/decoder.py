@@ -102,7 +102,7 @@ class Decoder:
         self._constructs = bounds.is_for_own_classes  # whether records pass through their constructors
         self._hook: Callable[[int, bytes], object] = self._decode  # msgpack's `ext_hook`; see `_sparing`
         self._undecoded: list[Undecoded] | None = None  # during a sparing pass, those of the open extensions
-        self._constants: dict[int, dict[bytes, Callable[[], object]]] = {code: {} for code in constants.CODES}
+        self._decoded: dict[int, dict[bytes, Callable[[], object]]] = {code: {} for code in constants.CODES}
         self._received: Sequence[Buffer] = ()
         self._put_together: dict[int, Callable[[Any], object]] = {
             **extensions.PUT_TOGETHER,
@@ -281,7 +281,7 @@ class Decoder:
         """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
             return None
-        remembered = self._constants.get(code)
+        remembered = self._decoded.get(code)
         if remembered is not None and len(data) <= constants.PAYLOAD_MAX and (make := remembered.get(data)):
             return make()
         depth, size = self._decode_depth, len(data)

@@ -146,12 +146,16 @@ class StateForm:
 
     def _unknown_in(self, content: Any) -> dict[str, Any]:
         """Return the stored fields that the class lacks. Unlike a nested record, a state has no other attributes."""
-        is_record = self._code is not None and content.__class__ is dict
-        if not is_record or (self._code is Code.MODEL and "__dict__" not in content):
+        if not self._is_record(content):
             return {}
         names = declared_names(cast("Code", self._code), self._kind) if self._fields is None else self._fields
         fields = self._by_name(content)
         return {name: it for name, it in fields.items() if name not in names and not self._is_cached(name)}
+
+    def _is_record(self, content: Any) -> bool:
+        """Return whether `content` has the stored form of this kind of record. An older schema's may not."""
+        is_dict = self._code is not None and content.__class__ is dict
+        return is_dict and (self._code is not Code.MODEL or "__dict__" in content)
 
     def _is_cached(self, name: str) -> bool:
         return type(getattr(self._kind, name, None)) is cached_property
@@ -172,7 +176,7 @@ class StateForm:
             raise StoreError(f"{where}: it was written by newer code; run that here too", certainty=NOT_SENT)
         try:
             if schema < self.schema:
-                old = content if self._code is None else self._read(self._by_name(content), is_outdated=True)
+                old = self._read(self._by_name(content), is_outdated=True) if self._is_record(content) else content
                 return self._migrated(self._changed(actor, old, schema))
             return self._loaded(content)
         except _MigrateRaised as error:

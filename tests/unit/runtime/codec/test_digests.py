@@ -131,7 +131,8 @@ class Account(DurableActor[int], expose=True):
 
 async def test_a_retry_in_another_order_gets_the_first_reply(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
-        for key, caller in enumerate((out.owner, out.gateway, client)):
+        callers: list[Any] = [out.owner, out.gateway, client]
+        for key, caller in enumerate(callers):
             account = using(caller.ref(Account, key), idempotency_key="k")
             assert await account.charge(cents=5, notes={"b": 1, "a": 2}) == 5
             for _ in ("from memory", "from the store"):

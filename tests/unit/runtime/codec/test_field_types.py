@@ -324,12 +324,13 @@ async def test_every_type_takes_every_path(seed: int, tmp_path: pathlib.Path) ->
         ) as web,
     ):
         forms, jobs = out.gateway.dict("forms", Form), out.gateway.queue("jobs", Form)
+        callers: dict[str, Any] = {"local": out.owner, "remote": out.gateway, "client": client}
         served: asyncio.Queue[Any] = asyncio.Queue()
         serving = asyncio.create_task(out.owner.queue("jobs", Form).serve(served.put))
         for part in range(4):
             body = drawn(rng, names[part::4])
             sent = Form.model_validate_json(body)
-            for path, caller in {"local": out.owner, "remote": out.gateway, "client": client}.items():
+            for path, caller in callers.items():
                 desk = using(caller.ref(Desk, f"{path}{part}"), idempotency_key="k")
                 assert_same(await desk.keep(sent), sent, f"a {path} call")
                 await out.owner.stop(out.owner.ref(Desk, f"{path}{part}"))

@@ -82,7 +82,8 @@ async def out(tmp_path: Path) -> AsyncIterator[Outside]:
 async def test_a_registered_type_takes_every_path(out: Outside) -> None:
     money = Money("5 EUR")
     async with out.client() as client:
-        for key, caller in enumerate((out.owner, out.gateway, client)):
+        callers: list[Any] = [out.owner, out.gateway, client]
+        for key, caller in enumerate(callers):
             till = caller.ref(Till, key)
             back = await till.keep({"a": (money,)})
             await out.owner.stop(out.owner.ref(Till, key))
@@ -98,14 +99,15 @@ async def test_a_registered_type_takes_every_path(out: Outside) -> None:
 def test_faults_of_a_registration_are_named() -> None:
     class Other: ...
 
-    for cls, options, says in [
+    faults: list[tuple[type, dict[str, Any], str]] = [
         (Other, {"name": "tests.Money"}, "has that name"),
         (Money, {"name": "tests.Cash"}, "is registered as 'tests.Money'"),
         (Other, {"name": ""}, "1 to 256 characters"),
         (Other, {"dump": None}, "take functions"),
         (dict, {}, "built into the codec"),
         (Till, {}, "neither an actor"),
-    ]:
+    ]
+    for cls, options, says in faults:
         arguments: dict[str, Any] = {"name": "tests.Other", "dump": str, "load": str, **options}
         with pytest.raises(TypeError, match=says):
             register(cls, **arguments)

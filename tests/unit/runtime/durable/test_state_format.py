@@ -155,3 +155,13 @@ def test_extra_fields_of_a_model_that_allows_them_are_kept() -> None:
     form = StateForm(Open, 1)
     state = Open(total=1, odd=2)  # type: ignore[call-arg]
     assert form.state(form.content(state), 1, Actor()) == state
+
+
+@pytest.mark.parametrize("kind", [One, OneModel, OneStruct])
+@pytest.mark.parametrize("old", [5, [5], {"count": 5}])
+def test_a_plain_value_migrates_to_a_record(kind: Any, old: Any) -> None:
+    def to_fields(_: Any) -> Any:
+        return {"total": 5}
+
+    actor = Actor(to_fields)
+    assert (StateForm(kind, 2).state(old, 1, actor), actor.seen) == (kind(total=5), (old, 1))
