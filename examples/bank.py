@@ -5,9 +5,9 @@
 Expect four kills, each with the time at which it came, and a last line that begins with
 ``money: 2,000,000 cents before, 2,000,000 after``. Takes half a minute.
 
-A transfer is a saga: a durable actor that withdraws from one account, then deposits into another, and saves its
-progress after each step. Both steps carry an idempotency key, so a repeated step takes effect once. A reminder resumes
-a transfer whose node was killed, even if no caller is waiting.
+A transfer withdraws from one account and sends the deposit to the other. The message is saved with the withdrawal, so
+it is delivered whichever node is killed, and takes effect exactly once. Each account keeps a ledger, by which the
+program checks that in the end.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ import random
 import sys
 import tempfile
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from ringcast import CallError, DurableActor, Every, Node, StoreError, handler, run, using
+from ringcast import CallError, DurableActor, Node, StoreError, handler, run, stored_list, using
 
 NODES, ACCOUNTS, EACH, AT_ONCE, LIMIT = 3, 20, 100_000, 10, 120.0
 
@@ -32,53 +32,28 @@ class Balance:
     cents: int = EACH
 
 
+@dataclass
+class Entry:
+    transfer: int
+    cents: int
+
+
 class Account(DurableActor[Balance], name="bank.Account"):
-    async def add(self, cents: int) -> None:
-        if self.state.cents + cents < 0:
+    ledger = stored_list(Entry)
+
+    async def transfer(self, number: int, target: int, cents: int) -> None:
+        if cents > self.state.cents:
             raise ValueError(f"account {self.context.key} has {self.state.cents} cents")
-        self.state.cents += cents
+        await self.book(Entry(number, -cents))
+        await self.context.send(self.context.ref(Account, target).book, Entry(number, cents))
+
+    async def book(self, entry: Entry) -> None:
+        self.state.cents += entry.cents
+        await self.ledger.append(entry)
 
     @handler(read_only=True)
-    async def balance(self) -> int:
-        return self.state.cents
-
-
-@dataclass
-class Order:
-    source: int = 0
-    target: int = 0
-    cents: int = 0
-    step: str = "new"
-
-
-class Transfer(DurableActor[Order], name="bank.Transfer"):
-    """A saga; its key is the transfer's number."""
-
-    async def start(self, source: int, target: int, cents: int) -> str:
-        """Move money; return ``done``, or ``refused`` if there is not enough of it."""
-        if self.state.step == "new":
-            self.state = Order(source, target, cents, "begun")
-            await self.context.remind("go on", Every(2.0), self.go_on)
-            await self.context.save()
-        await self.go_on()
-        return self.state.step
-
-    async def go_on(self) -> None:
-        order = self.state
-        if order.step == "begun":
-            try:
-                await self._account(order.source, "take").add(-order.cents)
-                order.step = "taken"
-            except ValueError:
-                order.step = "refused"
-            await self.context.save()
-        if order.step == "taken":
-            await self._account(order.target, "give").add(order.cents)
-            order.step = "done"
-        await self.context.forget("go on")
-
-    def _account(self, number: int, step: str) -> Account:
-        return using(self.context.ref(Account, number), idempotency_key=f"{step} {self.context.key}", timeout=5.0)
+    async def statement(self) -> tuple[int, list[Entry]]:
+        return self.state.cents, [entry async for entry in self.ledger.items()]
 
 
 async def serve(cluster: str, store: str) -> None:
@@ -103,18 +78,37 @@ class Bank:
     plan: list[tuple[int, int, int]]
     kills: int
     ended: dict[int, str] = field(default_factory=dict[int, str])
-    repeated: int = 0
 
     async def transfer(self, numbers: list[int]) -> None:
         while numbers:
             number = numbers.pop()
-            while number not in self.ended:
-                try:
-                    ref = using(self.node.ref(Transfer, number), idempotency_key="start", timeout=5.0)
-                    self.ended[number] = await ref.start(*self.plan[number])
-                except (CallError, StoreError):
-                    self.repeated += 1
-                    await asyncio.sleep(0.05)
+            source, target, cents = self.plan[number]
+            try:
+                await using(self.node.ref(Account, source), timeout=5.0).transfer(number, target, cents)
+                self.ended[number] = "done"
+            except ValueError:
+                self.ended[number] = "refused"
+            except (CallError, StoreError):  # it has happened wholly or not at all; the ledgers will tell
+                self.ended[number] = "unanswered"
+                await asyncio.sleep(0.05)
+
+    async def audit(self) -> tuple[int, bool]:
+        """Wait for the deposits under way. Return all money, and whether the ledgers and the answers agree."""
+        end = time.monotonic() + 30
+        while True:
+            statements = [await self.node.ref(Account, account).statement() for account in range(ACCOUNTS)]
+            booked: dict[int, list[tuple[int, int]]] = defaultdict(list)
+            for account, (_, ledger) in enumerate(statements):
+                for entry in ledger:
+                    booked[entry.transfer].append((entry.cents, account))
+            is_right = all(cents == EACH + sum(entry.cents for entry in ledger) for cents, ledger in statements)
+            for number, (source, target, cents) in enumerate(self.plan):
+                whole = [(-cents, source), (cents, target)]
+                allowed = {"done": [whole], "refused": [[]], "unanswered": [whole, []]}[self.ended[number]]
+                is_right &= sorted(booked[number]) in allowed
+            if is_right or time.monotonic() > end:
+                return sum(cents for cents, _ in statements), is_right
+            await asyncio.sleep(0.2)
 
     async def kill(self, processes: list[asyncio.subprocess.Process], *arguments: str) -> None:
         began = time.monotonic()
@@ -130,7 +124,7 @@ class Bank:
 
 async def main(transfers: int, kills: int) -> int:
     pairs = [random.sample(range(ACCOUNTS), 2) for _ in range(transfers)]
-    plan = [(source, target, random.randrange(EACH // 2)) for source, target in pairs]
+    plan = [(source, target, random.randrange(1, EACH // 2)) for source, target in pairs]
     with tempfile.TemporaryDirectory() as folder:
         arguments = "--serve", f"bank-{os.getpid()}", f"sqlite:///{folder}/bank.db"
         processes = [await start(*arguments) for _ in range(NODES)]  # the first founds the cluster, the others join
@@ -142,21 +136,15 @@ async def main(transfers: int, kills: int) -> int:
                     tasks.create_task(bank.kill(processes, *arguments))
                     for _ in range(AT_ONCE):
                         tasks.create_task(bank.transfer(numbers))
-                found = [await node.ref(Account, account).balance() for account in range(ACCOUNTS)]
+                money, is_right = await bank.audit()
         finally:
             for process in processes:
                 process.kill()
             await asyncio.gather(*(process.wait() for process in processes))
-    expected = [EACH] * ACCOUNTS
-    for number, (source, target, cents) in enumerate(plan):
-        if bank.ended[number] == "done":
-            expected[source] -= cents
-            expected[target] += cents
     ends = Counter(bank.ended.values())
-    print(f"transfers: {ends['done']} done, {ends['refused']} refused; {bank.repeated} calls were repeated")
-    is_right = found == expected
+    print(f"transfers: {ends['done']} done, {ends['refused']} refused, {ends['unanswered']} unanswered")
     each = "each account right" if is_right else "ACCOUNTS ARE WRONG"
-    print(f"money: {EACH * ACCOUNTS:,} cents before, {sum(found):,} after, {each}")
+    print(f"money: {EACH * ACCOUNTS:,} cents before, {money:,} after, {each}")
     return 0 if is_right else 1
 
 
