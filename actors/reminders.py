@@ -6,7 +6,10 @@ node could fire on time is *missed*.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, tzinfo
+import contextlib
+from bisect import bisect_left
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Literal, get_args
 from zoneinfo import ZoneInfo
 
@@ -15,6 +18,9 @@ from ringcast.values import dataclass
 __all__ = ["At", "Cron", "Every", "Misfire", "Schedule"]
 
 Misfire = Literal["once", "skip", "all"]
+
+_BETWEEN_CHANGES = 7 * 86_400
+"""Seconds within which no zone changes its offset twice."""
 
 _NICKNAMES = {
     "@hourly": "0 * * * *",
@@ -120,10 +126,31 @@ def next_match(pattern: str, zone: str, after: float) -> float:
             f'Cron(tz={zone!r}): no such time zone on this machine; give a name such as "Europe/Berlin", or install '
             f"the package tzdata"
         ) from None
+    fields = _NICKNAMES.get(pattern.strip(), pattern).split()
     try:
-        for match in CronSim(_NICKNAMES.get(pattern.strip(), pattern), start):
+        if len(fields) > 5 or any(field.startswith("*") for field in fields[:2]):
+            with contextlib.suppress(StopIteration):
+                return _next_on_the_clock(lambda clock: next(CronSim(" ".join(fields), clock)), start)
+        for match in CronSim(" ".join(fields), start):
             if match.timestamp() > after:  # during a repeated hour, the first match may be in its first pass
                 return match.timestamp()
     except CronSimError as error:
         raise TypeError(f'Cron({pattern!r}): {str(error).lower()}; it takes "minute hour day month weekday"') from None
     raise TypeError(f"Cron({pattern!r}) matches no date")
+
+
+def _next_on_the_clock(next_after: Callable[[datetime], datetime], start: datetime) -> float:
+    """Return when the clock of `start` next shows a match, searching each period with one UTC offset by itself."""
+
+    def offset_at(seconds: int) -> int:
+        return int((datetime.fromtimestamp(seconds, start.tzinfo).utcoffset() or timedelta()).total_seconds())
+
+    after = int(start.timestamp())
+    while True:
+        offset = offset_at(after + 1)
+        match = int(next_after(datetime.fromtimestamp(after + offset, UTC)).timestamp()) - offset
+        ahead = range(after + 1, min(match, after + _BETWEEN_CHANGES) + 1)
+        if offset_at(ahead[-1]) != offset:
+            after += bisect_left(ahead, True, key=lambda seconds, offset=offset: offset_at(seconds) != offset)
+        elif (after := ahead[-1]) == match:
+            return float(match)

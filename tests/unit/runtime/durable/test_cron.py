@@ -109,3 +109,21 @@ async def test_datetime_reads_the_simulated_clock_and_makes_ordinary_values() ->
     assert not isinstance(date.today(), datetime)
     assert {datetime: "found"}[type(datetime.max)] == "found"
     assert type(now) is type(datetime.fromisoformat("2027-01-01")) is type(datetime(2027, 1, 1)) is type(datetime.max)
+
+
+@pytest.mark.parametrize(
+    ("zone", "day"),
+    [
+        ("America/Santiago", "2026-09-05"),
+        ("America/Santiago", "2026-04-04"),
+        ("Australia/Lord_Howe", "2026-04-04"),
+        ("Australia/Lord_Howe", "2026-10-03"),
+    ],
+)
+@pytest.mark.parametrize("hour", [0, 1, 2, 23])
+def test_a_pattern_with_a_star_fires_whenever_the_local_clock_matches(zone: str, day: str, hour: int) -> None:
+    start = int(datetime.fromisoformat(f"{day}T00:00Z").timestamp())
+    quarters = range(start + 900, start + 3 * 86_400, 900)
+    expected = [one for one in quarters if datetime.fromtimestamp(one, ZoneInfo(zone)).hour == hour]
+    cron = Cron(f"*/15 {hour} * * *", zone)
+    assert [cron.next_after(before) for before in [start, *expected[:-1]]] == expected
