@@ -79,7 +79,7 @@ def unsent(options: QueryOptions) -> None:
     messages = [message for answer in answers for message in answer["messages"]]
     waiting, aside = (sum(answer[name] for answer in answers) for name in ("messages_unsent", "messages_put_aside"))
     if options.as_json:
-        print_json({"messages": messages, "waiting": waiting, "put_aside": aside, "unanswered": silent})
+        print_json({"messages": messages, "waiting": waiting, "put_aside": aside, "silent": silent})
     else:
         for one in messages:
             how = "put aside" if one["is_put_aside"] else f"first of {one['waiting']} that wait"
@@ -127,7 +127,7 @@ def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool
     done, errors = ([one for answer in answers for one in answer[name]] for name in ("ids", "errors"))
     missing = sorted(set(ids).difference(done))
     if options.as_json:
-        print_json({"ids": done, "not_found": missing, "errors": errors, "unanswered": silent})
+        print_json({"ids": done, "not_found": missing, "errors": errors, "silent": silent})
     else:
         print_line(f"{len(done)} messages {result}")
         for line in (*errors, *(f"{id} was not found; see `ringcast state unsent`" for id in missing)):

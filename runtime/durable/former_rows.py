@@ -3,11 +3,13 @@
 For a member of ``class Currency(str, Enum)`` it wrote ``"Currency.EUR"``, and later releases ``"eur"``. Such a row is
 used where it is, so its reminders and replies stay with it, and so do members that still run 0.1.0. A key often arrives
 as its plain value, so every imported enum that has a member of this value is considered. Any other ``__str__``
-could give the key of another actor, so it counts only for a key that has this class.
+could give the key of another actor, so it counts only for classes in the actor's own package.
 """
 
 from __future__ import annotations
 
+import contextlib
+import inspect
 import sys
 from collections.abc import Iterator
 from enum import Enum
@@ -21,21 +23,24 @@ FORMER_MAX = 8
 
 
 class FormerKeys:
-    """The enums of this process whose members 0.1.0 did not name by their values."""
+    """The subclasses of `str` in this process whose instances 0.1.0 did not name by their values."""
 
     def __init__(self) -> None:
         """Start without having looked."""
         self._modules = 0
         self._texts: dict[str, list[str]] = {}
         self._members: dict[str, Enum] = {}
+        self._classes: dict[str, list[type[str]]] = {}
+        """The classes that define ``__str__`` themselves, by top-level package."""
 
-    def of(self, key: object) -> list[Any]:
+    def of(self, actor_class: type, key: object) -> list[Any]:
         """Return the keys, other than its plain value, under which 0.1.0 may have stored an actor."""
         self._look()
-        if type(key) is int or (type(key) is str and key not in self._texts):
+        classes = self._classes.get(_package(actor_class), [])
+        if type(key) is int or (type(key) is str and key not in self._texts and not classes):
             return []
         plain = plain_key(key)
-        return [one for one in islice(self._forms(key), FORMER_MAX + 1) if one != plain]
+        return [one for one in islice(self._forms(key, classes), FORMER_MAX + 1) if one != plain]
 
     def now(self, key: Any) -> Any:
         """Return the key that a former key stands for, and any other key unchanged."""
@@ -44,20 +49,30 @@ class FormerKeys:
             return tuple(map(self.now, cast("tuple[Any, ...]", key)))
         return plain_key(self._members.get(key, key))
 
-    def _forms(self, key: object) -> Iterator[Any]:
+    def _forms(self, key: object, classes: list[type[str]]) -> Iterator[Any]:
         """Yield what a key may have been called, first what 0.1.0 calls this very object."""
         if isinstance(key, tuple):
-            return product(*map(self._forms, cast("tuple[object, ...]", key)))
+            return product(*(self._forms(part, classes) for part in cast("tuple[object, ...]", key)))
         plain = plain_key(key)
-        return iter(dict.fromkeys([str(key), *self._texts.get(plain, ()), plain]) if isinstance(key, str) else [plain])
+        if not isinstance(key, str):
+            return iter([plain])
+        texts = [str(key), *self._texts.get(plain, ())]
+        for cls in classes:
+            with contextlib.suppress(Exception):  # whatever the application's `__str__` raises
+                texts.append(str(cls(plain) if issubclass(cls, Enum) else str.__new__(cls, plain)))
+        return iter(dict.fromkeys([*texts, plain]))
 
     def _look(self) -> None:
         if len(sys.modules) == self._modules:
             return
-        self._modules, self._texts = len(sys.modules), {}
-        self._members = {str(member): member for member in _members_below(Enum) if _is_plainly_named(member)}
-        for text, member in sorted(self._members.items(), key=lambda item: item[0]):
-            self._texts.setdefault(plain_key(member), []).append(text)
+        self._modules, self._texts, self._members, self._classes = len(sys.modules), {}, {}, {}
+        for cls in _classes_below(str):
+            if issubclass(cls, Enum) and cls.__str__ is Enum.__str__:
+                self._members |= {str(member): member for member in cls}
+            elif inspect.isfunction(cls.__str__):
+                self._classes.setdefault(_package(cls), []).append(cls)
+        for text in sorted(self._members):
+            self._texts.setdefault(plain_key(self._members[text]), []).append(text)
 
 
 def as_released(key: object) -> Any:
@@ -67,12 +82,11 @@ def as_released(key: object) -> Any:
     return str(key) if isinstance(key, str) else plain_key(key)
 
 
-def _is_plainly_named(member: Enum) -> bool:
-    return type(member).__str__ is Enum.__str__
+def _package(cls: type) -> str:
+    return cls.__module__.partition(".")[0]
 
 
-def _members_below(base: type[Enum]) -> Iterator[Enum]:
+def _classes_below(base: type[str]) -> Iterator[type[str]]:
     for cls in base.__subclasses__():
-        if issubclass(cls, str):
-            yield from cls
-        yield from _members_below(cls)
+        yield cls
+        yield from _classes_below(cls)

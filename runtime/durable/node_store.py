@@ -307,14 +307,13 @@ class NodeStore:
         claimed = await self.claim(actor, row, lineage, view)
         if claimed is None or claimed.schema or actor.name.startswith(BUILT_IN):
             return row, claimed
-        has_old_members = not all(member.features for member in self._host.kinds.members.values())
         fresh = row, claimed
-        for former in self._former_keys.of(key):
+        for former in self._former_keys.of(actor.cls, key):
             former_row = self.row_of(actor, former)
             found = await self.claim(actor, former_row, lineage, view)
             if found is None or found.schema:
                 return former_row, found
-            if has_old_members and former == as_released(key):  # where they would look for it
+            if self._has_old_members and former == as_released(key):  # where they would look for it
                 fresh = former_row, found
         return fresh
 
@@ -363,9 +362,14 @@ class NodeStore:
             self.failures.add(error, self.successes)
             raise
 
+    @property
+    def _has_old_members(self) -> bool:
+        """Whether a member may run release 0.1, which announces no features."""
+        return not all(member.features for member in self._host.kinds.members.values())
+
     async def allows_reminder_pages(self, row: str) -> bool:
         """Return whether the store keeps items, and no member is of release 0.1, which could not read them."""
-        if monotonic() < self._no_items_until or not all(one.features for one in self._host.kinds.members.values()):
+        if monotonic() < self._no_items_until or self._has_old_members:
             return False
         try:
             await self.item_store().items(row, None, 1)

@@ -21,6 +21,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import CallError, CodecError, MailboxFull, NotAllowed, RingcastError, StoreError
 
 from ...actors.ref import ActorRef, display, is_spawned
+from ...discovery.partitions.groups import BUILT_IN
 from ..activation.delivery import Delivery, Failure
 
 if TYPE_CHECKING:
@@ -187,6 +188,7 @@ class Post:
         def judge(error: BaseException) -> Failure:
             is_ending = cell is not None and (cell.actor is None or cell.retiring is not None)
             is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
+            is_outage |= isinstance(error, CallError | StoreError) and kind.name.startswith(BUILT_IN)
             is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
             return _text(error), not (is_blameless or isinstance(error, MailboxFull))
 

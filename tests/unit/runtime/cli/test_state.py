@@ -15,7 +15,19 @@ import pytest
 from click.testing import CliRunner, Result
 from pydantic import BaseModel
 
-from ringcast import Actor, At, Cron, DurableActor, Node, StoreError, submit
+from ringcast import (
+    Actor,
+    At,
+    Backoff,
+    Cron,
+    DurableActor,
+    Node,
+    OneForOne,
+    StoreError,
+    stored_dict,
+    stored_list,
+    submit,
+)
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.durable import admin
 from ringcast.runtime.durable.row_names import row_id
@@ -59,6 +71,23 @@ class Sale(DurableActor[Bids], name="state:Sale"):
 
     async def linger(self) -> None:
         await events["go"].wait()
+
+
+class Catalog(DurableActor[int], name="state:Catalog", supervision=OneForOne(backoff=Backoff(first=0.0))):
+    bids = stored_list(Bid)
+    lots = stored_dict(int, str)
+
+    async def fill(self, count: int) -> None:
+        await self.bids.extend(Bid(who=f"ann {number}", amount=Decimal(1)) for number in range(count))
+        await self.lots.set(7, "lamp")
+        await self.lots.set(8, "x" * 5000)
+        for text in ("first", "second"):
+            await self.context.send(self.print, text)
+
+    async def print(self, text: str) -> None:
+        if not events["go"].is_set():
+            raise OSError("no paper\x9b2J")
+        events["mailed"].set()
 
 
 class Usher(Actor, name="state:Usher"):
@@ -142,3 +171,32 @@ async def test_actors_names_a_failing_reminder_until_it_is_forgotten(ringcast_no
     await ringcast_node.ref(Sale, "lamp").announce(False)
     [row] = json.loads((await command("actors", "--json")).stdout)["actors"]
     assert "failing_reminders" not in row
+
+
+async def test_collections_and_unsent_messages_are_shown_and_resolved(ringcast_node: Node, command: Command) -> None:
+    await ringcast_node.ref(Catalog, "may").fill(600)
+    while ringcast_node.stats()["messages_put_aside"] < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+    found = json.loads((await command("state", "show", "Catalog", "may", "--json")).stdout)
+    bids, lots = found["collections"]
+    assert (bids["count"], len(bids["items"]), bids["items"][-1]) == (600, 10, {"who": "ann 599", "amount": "1"})
+    assert lots["items"][0] == [7, "lamp"]
+    assert "bytes" in lots["items"][1]
+    first, second = found["unsent"]["first"]
+    assert (first["args"], first["is_put_aside"]) == (["first"], True)
+    shown, listed = (await command("state", "show", "Catalog", "may")).stdout, (await command("state", "unsent")).stdout
+    assert "list 'bids': 600 items, the last 10" in shown
+    assert "0 messages wait for delivery, 2 are put aside" in listed
+    assert all(second["id"] in text and "no paper" in text and "\x9b" not in text for text in (shown, listed))
+
+    assert (await command("state", "retry")).exit_code == 2
+    dropped = await command("state", "drop", second["id"], "unknown")
+    assert (dropped.exit_code, dropped.stdout.splitlines()[0]) == (1, "1 messages are dropped")
+    assert (await command("state", "delete", "Catalog", "may")).exit_code == 0
+    found = json.loads((await command("state", "show", "Catalog", "may", "--json")).stdout)
+    assert (found["state"], "collections" in found, found["unsent"]["count"]) == (None, False, 1)
+    while not ringcast_node.stats()["messages_put_aside"]:  # noqa: ASYNC110 (the sender is activated again)
+        await asyncio.sleep(0.005)
+    events["go"].set()
+    assert json.loads((await command("state", "retry", "--all", "--json")).stdout)["ids"] == [first["id"]]
+    await events["mailed"].wait()
