@@ -114,6 +114,10 @@ class Pins:
         self._announce(key, is_pinned=False)
         return [] if self._peers else self.let_go(key)
 
+    def unaware(self, key: Key) -> list[str]:
+        """Return the ids of the members that have not acknowledged the release of a key."""
+        return sorted(node for node, _ in self._awaited[False].get(key, ()))
+
     def let_go(self, key: Key) -> list[Key]:
         """Stop being a holder of a released key, whether or not all members know yet."""
         if key in self._mine or self.me is None or not self.is_mine(key):

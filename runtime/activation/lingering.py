@@ -119,8 +119,18 @@ class Lingering:
         if not self._counts[share][partition]:
             share.pinned &= ~(1 << partition)
             self._host.ownership.emptied()
-        self._host.loop.call_later(RELEASE_TIMEOUT, lambda: self.follow(self._pins.let_go(key)))
+        self._host.loop.call_later(RELEASE_TIMEOUT, self._let_go, key, partition)
         self.follow(self._pins.release(key))
+
+    def _let_go(self, key: Key, partition: int) -> None:
+        """Stop waiting for slow members to learn of a release, except for the owner: it would send messages back."""
+        kinds, unaware = self._host.kinds, self._pins.unaware(key)
+        if unaware and self._host.ended is None:
+            owners = kinds.owners(kinds.named(key[0]))
+            if owners and owners[partition] in unaware:
+                self._host.loop.call_later(RELEASE_TIMEOUT, self._let_go, key, partition)
+            else:
+                self.follow(self._pins.let_go(key))
 
     # ---- all actors ------------------------------------------------------------------------------
 

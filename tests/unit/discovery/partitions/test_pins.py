@@ -44,6 +44,7 @@ def test_the_holder_lets_go_last() -> None:
     assert cores[A].release(KEY) == []
     assert deliver(cores, A, B) == []
     assert cores[A].is_mine(KEY)
+    assert cores[A].unaware(KEY) == ["c"]
     assert not cores[A].is_clear
     assert deliver(cores, A, C) == [KEY]
     assert cores[A].is_clear
