@@ -77,7 +77,7 @@ class Pins:
     def install(self, me: Identity, members: Iterable[Identity]) -> list[Key]:
         """Follow a view. `members` are those that honour pins."""
         self.me, before = me, self._peers
-        self._peers = {who: before.pop(who, None) or self._greet(who) for who in members if who != me}
+        self._peers = {who: before.pop(who) if who in before else self._greet(who) for who in members if who != me}
         changed: list[Key] = []
         for who, peer in before.items():
             changed += [self._drop(key, who) for key in peer.holds]
@@ -92,8 +92,8 @@ class Pins:
     def fence(self) -> None:
         """Forget everything, because this run has ended."""
         self.me = None
-        for table in (self.holders, self._peers, self._mine, *self._awaited.values()):
-            table.clear()
+        self.holders.clear()
+        self._peers, self._mine, self._awaited = {}, {}, {True: {}, False: {}}
 
     # This member's pins
 

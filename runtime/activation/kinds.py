@@ -10,13 +10,12 @@ which belongs to the node where it lingers.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
-from ...actors.durable import DurableActor
 from ...actors.keys import key_for
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob
@@ -34,6 +33,7 @@ from ...discovery.partitions.versions import Versions, describe
 from .pages import Pages
 
 if TYPE_CHECKING:
+    from ...actors.durable import DurableActor
     from ...discovery.partitions.table import Share
     from .cell import Cell
 
@@ -51,7 +51,7 @@ def hosting_features(names: frozenset[str], room: int) -> dict[str, str]:
 
 
 def _schema(actor: ActorType) -> int:
-    return actor.cls.schema if issubclass(actor.cls, DurableActor) else 1
+    return cast("type[DurableActor[Any]]", actor.cls).schema if actor.cls.__is_durable__ else 1
 
 
 class Kind:

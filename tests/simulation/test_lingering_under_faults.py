@@ -155,10 +155,14 @@ def test_a_key_has_one_activation_under_faults(seed: int) -> None:
     assert story(seed, FAULTS).finished
 
 
+def ignore(*_: object) -> list[object]:
+    return []
+
+
 @pytest.mark.parametrize(
     ("cls", "name", "planted"),
     [
-        (Pins, "receive", lambda *_: []),
+        (Pins, "receive", ignore),
         (Pins, "is_announced", property(lambda _: True)),
         (Handoff, "held", property(lambda self: sum({share.draining for share in self.shares.values()}))),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import AsyncIterator
 from typing import Any, cast
@@ -273,4 +274,52 @@ async def test_a_member_that_knows_no_pins_makes_a_move_wait_as_for_other_work(i
         with pytest.raises(CallError):
             await stream
         assert {await where(node, key) for node in c.nodes} in ({c.node(2).id}, {c.node(3).id})
+        await is_at_rest(c)
+
+
+class Writer(DurableActor[list[int]]):
+    @handler(background=True, timeout=60)
+    async def write(self, words: int) -> AsyncIterator[int]:
+        written = 0
+        try:
+            while written < words:
+                await asyncio.sleep(1)
+                yield (written := written + 1)
+        finally:
+            async with self.context.turn():
+                self.state.append(written)
+
+    async def written(self) -> tuple[str, list[int]]:
+        return node_of(self), self.state
+
+
+@simulated
+async def test_background_calls_finish_through_a_join_and_a_leave_or_keep_their_first_part() -> None:
+    async with cluster(3, hosts=HERE, config=NodeConfig(drain_timeout=10)) as c:
+        keys, leaver = range(30), c.node(2)
+        on_leaver = [key for key in keys if c.owner(c.ref(Writer, key)) is leaver]
+        endless = on_leaver[0]
+
+        async def read(node: Node) -> list[int]:
+            async def one(key: int) -> int:
+                count = 0
+                with contextlib.suppress(CallError):
+                    async for _ in node.ref(Writer, key).write(999 if key == endless else 9):
+                        count += 1
+                return count
+
+            return await asyncio.gather(*map(one, keys))
+
+        reading = asyncio.create_task(c.node(0).run(read))
+        await asyncio.sleep(1)
+        places = [await c.ref(Writer, key).written() for key in keys]
+        await c.add()
+        leaving = asyncio.create_task(c.leave(leaver))
+        await asyncio.sleep(3)
+        assert [await using(c.nodes[-1].ref(Writer, key), timeout=0.5).written() for key in keys] == places
+        counts = await reading
+        await leaving
+        assert {count for key, count in enumerate(counts) if key != endless} == {9}
+        assert 10 < counts[endless] < 15
+        assert [(await c.ref(Writer, key).written())[1] for key in keys] == [[count] for count in counts]
         await is_at_rest(c)

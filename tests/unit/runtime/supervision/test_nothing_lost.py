@@ -206,7 +206,8 @@ class Keyed(DurableActor[int]):
 @simulated
 async def test_an_enum_key_of_the_actor_s_module_keeps_its_class_on_every_node() -> None:
     async with cluster(2, hosts=HERE) as c:
-        for key, plain in [(Region.EU, "eu"), (Currency.EUR, "eur"), ((Size.SMALL, "x"), (1, "x"))]:
+        keys: list[tuple[Any, Any]] = [(Region.EU, "eu"), (Currency.EUR, "eur"), ((Size.SMALL, "x"), (1, "x"))]
+        for key, plain in keys:
             for node in c.nodes:
                 assert await node.ref(Keyed, key).key() == repr(key)
                 await node.stop(node.ref(Keyed, plain))
