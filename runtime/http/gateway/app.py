@@ -24,7 +24,7 @@ from .endpoints import Endpoint
 from .events import send_events
 from .invocation import Backend, Invocation
 from .openapi import describe
-from .problems import INTERNAL, Errors, Problem, check_errors, problem_of
+from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
 from .remote_frames import with_remote_frames
 from .server_stop import watch_server
 
@@ -160,7 +160,7 @@ class _Exchange:
             actor = display(message.class_name, invocation.key)
             problem = problem_of(error, actor, message.name, app.errors, is_repeatable=is_repeatable)
         elif isinstance(error, HTTPException):  # from a hook
-            problem = Problem(error.status_code, str(error.detail), headers=error.headers)
+            problem = problem_of_status(error)
         else:
             problem = Problem(403, str(error)) if isinstance(error, NotAllowed) else Problem(500, INTERNAL)
         if problem.status in (401, 403) or self._user is None:

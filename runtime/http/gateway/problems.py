@@ -93,7 +93,7 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
     is_unsent = certainty is NOT_SENT
     match error:
         case HTTPException() if 400 <= error.status_code < 600:
-            return Problem(error.status_code, str(error.detail), certainty, headers=error.headers)
+            return problem_of_status(error, certainty)
         case NotAllowed():
             status, detail = 403, str(error)
         case WrongArguments() if is_unsent:
@@ -117,6 +117,13 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
         case _:
             return Problem(500, INTERNAL, certainty)
     return Problem(status, detail, certainty, name=type(error).__name__)
+
+
+def problem_of_status(error: HTTPException, certainty: Certainty = NOT_SENT) -> Problem:
+    """Return the problem that a handler or a hook asks for. FastAPI's ``detail`` may be a structure."""
+    detail: object = error.detail
+    text = detail if type(detail) is str else json.dumps(detail, default=str, skipkeys=True)
+    return Problem(error.status_code, text, certainty, headers=error.headers)
 
 
 def _certainty(error: Exception, actor: str, method: str) -> Certainty:
