@@ -15,7 +15,7 @@ from ringcast.runtime.reports import shared_result
 from tests.servers import free_port
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.http.web_client import get, scrape
-from tests.unit.runtime.places import eventually, gates, new_cluster
+from tests.unit.runtime.places import eventually, gates, new_cluster, raised
 
 
 class Till(Actor, name="incidents.Till"):
@@ -39,6 +39,18 @@ class Safe(DurableActor[list[int]], name="incidents.Safe"):
 @pytest.fixture(autouse=True)
 def _fresh_reports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_result, "KEPT", 0.0)
+
+
+async def test_errors_of_handlers_are_counted() -> None:
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:", http="127.0.0.1:0") as node:
+        till = node.ref(Till, 1)
+        for _ in range(3):
+            await till.charge(True)
+            for call in (till.charge(False), till.charge(works=False), till.read(), node.ref(Safe, 1).open()):
+                await raised(call)
+        metrics = await scrape(node.http_address)
+        assert metrics.by_node("handler_errors_total", actor_class="incidents.Till") == {node.id: 9}
+        assert metrics.by_node("handler_errors_total", actor_class="incidents.Safe") == {node.id: 3}
 
 
 async def test_findings_and_shared_objects_are_series() -> None:

@@ -22,7 +22,7 @@ import ringcast
 from ringcast import Actor, DurableActor, Node, handler
 from ringcast.http import gateway
 from tests.unit.runtime.http.gateway.shop import browser, problem
-from tests.unit.runtime.places import Place
+from tests.unit.runtime.places import Place, new_cluster
 
 PICTURE = base64.b64encode(b"\xfb\xff\xbfpng").decode()
 SECRET = {"name": "ann", "password": "hunter2"}
@@ -233,6 +233,19 @@ async def test_wrong_rows_are_refused_cheaply(web: httpx.AsyncClient, rows: int,
 async def test_punctuation_in_strings_counts_as_no_value(web: httpx.AsyncClient) -> None:
     note = '\\"},]' * 90_000
     assert (await web.post("/Desk/a/load", json={"sheet": {"rows": []}, "note": note})).json() == len(note)
+
+
+@pytest.mark.parametrize("cls", [Order, Draft])
+async def test_a_retry_is_recognised_although_its_model_generates_ids(place: Place, cls: type[Actor]) -> None:
+    path, once = f"/{cls.__name__}/{new_cluster()}/add", {"Idempotency-Key": "k"}
+    async with browser(app=gateway(place.node, [cls])) as web:
+        first = await web.post(path, json={"line": {"item": "tea"}}, headers=once)
+        if cls is Order:
+            assert first.json().endswith("b''")
+            await place.node.stop(place.node.ref(Order, path.split("/")[2]))  # the reply is then read from the store
+        again = await web.post(path, content=b'{ "line": {"item":"tea"} }', headers=once)
+        assert (again.status_code, again.json()) == (200, first.json())
+        problem(await web.post(path, json={"line": {"item": "rice"}}, headers=once), 422)
 
 
 def test_the_document_names_a_security_scheme_if_users_authenticate() -> None:
