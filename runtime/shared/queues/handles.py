@@ -18,6 +18,7 @@ from ....actors.turn import running_turn
 from ..value_format import Handle, checked_count, checked_seconds, key_text
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
 from .ledger_session import Session, Sessions, Taking, session_of, withdraw
+from .queue_ledger import is_isolated
 
 if TYPE_CHECKING:
     from ....actors.keys import ActorKey
@@ -93,7 +94,7 @@ class QueueHandle(Handle, Queue[T]):
             except asyncio.CancelledError:
                 withdraw(taker)
                 raise
-            if not taking.begin():
+            if not (taking.begin() and _may_run(taking)):
                 continue
             [packed] = taking.grant.values
             try:
@@ -106,7 +107,7 @@ class QueueHandle(Handle, Queue[T]):
                     taking.fail(error, self._backoff)
 
     def _postpone(self, taking: Taking, error: StoreError) -> None:
-        taking.postpone(error)
+        taking.postpone(str(error))
         if monotonic() >= self._quiet_until:
             self._quiet_until = monotonic() + WARNING_PAUSE
             self._shared.host.log.warning("a queue's item waits for newer code", queue=self.name, error=str(error))
@@ -217,6 +218,17 @@ class QueueHandle(Handle, Queue[T]):
             count, start = await self._session().operate("clear", what, start)
             total += count
         return int(total)
+
+
+def _may_run(taking: Taking) -> bool:
+    """Postpone an isolated item while one of another queue runs here. Each owner sees only its own queue."""
+    service = taking.session.service
+    if is_isolated(taking.grant.key):
+        if service.isolated is not None and service.isolated.is_held:
+            taking.postpone("another item that was lost before is running on its node")
+            return False
+        service.isolated = taking
+    return True
 
 
 def id_of(failed: FailedItem[Any] | str) -> str:

@@ -42,8 +42,8 @@ _ACCOUNT = "z"
 CHECK = 4.0
 """Seconds without a write after which an owner looks whether a node outside its view has written the row."""
 
-TOO_NEW = "written by newer code: "
-"""How the error of a result begins if the taker's code is older than the item. That is not counted as a try."""
+POSTPONED = "postponed: "
+"""How the error of a result begins if the taker has not tried the item. That is not counted as a try."""
 
 
 class Request(NamedTuple):

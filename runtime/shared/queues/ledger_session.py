@@ -30,7 +30,7 @@ from ....actors.turn import running_turn
 from ...activation.ownership import check_not_fenced
 from ...flow.wakeup import Signal
 from ..shared import Service, Shared
-from .ledger import BATCH, BATCH_BYTES, TOO_NEW, Grant, Lane, Request, Response, decode, encode
+from .ledger import BATCH, BATCH_BYTES, POSTPONED, Grant, Lane, Request, Response, decode, encode
 
 if TYPE_CHECKING:
     from ....actors.supervision import Backoff
@@ -44,7 +44,7 @@ RETRY, RETRY_MAX = 0.05, 1.0
 
 
 POSTPONE = 5.0
-"""Seconds for which an item that needs newer code waits before it is offered again."""
+"""Seconds for which a postponed item waits before it is offered again."""
 
 
 @dataclass(slots=True, eq=False)
@@ -162,9 +162,9 @@ class Taking:
         text = f"{type(error).__name__}: {error}"[:2000].encode(errors="replace").decode()
         return self.finish((text, backoff.delay(self.grant.tries + 1, self.session.service.random)))
 
-    def postpone(self, error: BaseException) -> None:
-        """Give an item back for a taker with newer code, without counting a try."""
-        self.finish((f"{TOO_NEW}{error}", POSTPONE))
+    def postpone(self, why: str) -> None:
+        """Give an item back for later or for another node, without counting a try."""
+        self.finish((POSTPONED + why, POSTPONE))
 
     def release(self) -> None:
         """Give the item back without counting a try."""
@@ -430,6 +430,8 @@ class Sessions(Service):
         self.blocks: set[Taking] = set()
         """The items that blocks of `Queue.take` hold outside actors, whose turns the node waits for anyway."""
         self.block_ended = Signal()
+        self.isolated: Taking | None = None
+        """The latest isolated item of any queue that was started here; see `queue_ledger`."""
         self.changed = Signal()
         self.verbs = {"wake": self._wake}
 

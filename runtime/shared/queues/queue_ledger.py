@@ -28,7 +28,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .inventory import COUNTS_KEY, Counts
-from .ledger import TOO_NEW, Grant, Lane, Ledger, decode, encode
+from .ledger import POSTPONED, Grant, Lane, Ledger, decode, encode
 
 if TYPE_CHECKING:
     from ..items import Items
@@ -48,6 +48,11 @@ def _stamp(time: float) -> str:
 
 def _time_of(key: str) -> float:
     return int(key[1 : 1 + _DIGITS], 16) / 2**20
+
+
+def is_isolated(key: str) -> bool:
+    """Return whether an item must not run beside another of its kind."""
+    return key.endswith(_ISOLATED)
 
 
 def _tag_for(id: str) -> str:
@@ -116,9 +121,9 @@ class QueueLedger(Ledger):
         """Return the index in the front of the first item that a node which holds `held` may get."""
         if not self._front:
             return None
-        if not self._front[0][0].endswith(_ISOLATED) or not any(key.endswith(_ISOLATED) for key in held):
+        if not is_isolated(self._front[0][0]) or not any(map(is_isolated, held)):
             return 0
-        return next((index for index, (key, _) in enumerate(self._front) if not key.endswith(_ISOLATED)), None)
+        return next((index for index, (key, _) in enumerate(self._front) if not is_isolated(key)), None)
 
     async def command(self, verb: str, argument: Any) -> Any:
         """Answer ``waiting``, ``failed`` (a page after a key), ``retry`` and ``drop`` (of an id)."""
@@ -275,8 +280,8 @@ class QueueLedger(Ledger):
             self._offer(key, record)
             return
         (tries, value), (error, backoff) = decode(record), failure
-        if error.startswith(TOO_NEW):
-            self._move(key, value, tries, backoff)
+        if error.startswith(POSTPONED):
+            self._move(key, value, tries, backoff, key[len(key.rstrip(_LOST)) :])
         elif tries + 1 >= lane:
             self._put_aside(key, value, tries + 1, error)
         else:
@@ -284,7 +289,7 @@ class QueueLedger(Ledger):
 
     async def _lose(self, key: str, lane: Lane, error: str, *, is_alone: bool) -> None:
         tries, value = decode((await self.items.find([key]))[key])
-        if tries + 1 >= lane and (is_alone or key.endswith(_ISOLATED)):
+        if tries + 1 >= lane and (is_alone or is_isolated(key)):
             self._put_aside(key, value, tries + 1, error)
         else:
             mark = _ISOLATED if key.endswith(_LOST) or tries + 2 >= lane else _LOST

@@ -166,3 +166,35 @@ async def test_a_clean_leave_finishes_blocks_or_gives_their_items_back_uncounted
         await c.leave(0)
         await c.start(0)
         assert (done, await c.node(0).run(rest)) == ([2], [(1000, 1), (1, 1)])
+
+
+@simulated
+async def test_an_item_that_kills_its_node_spares_the_items_of_other_queues() -> None:
+    done: list[str] = []
+    killed = asyncio.Event()
+
+    async def handle(item: str) -> None:
+        await asyncio.sleep(0.5 if item == "poison" else 2)
+        if item == "poison":
+            killed.set()
+            await asyncio.Event().wait()
+        done.append(item)
+
+    async def serve(node: Node) -> list[asyncio.Task[None]]:
+        return [asyncio.create_task(node.queue(name, str).serve(handle)) for name in ("poison", "healthy")]
+
+    async def failed(node: Node) -> list[str]:
+        return [one.item for name in ("poison", "healthy") async for one in node.queue(name, str).failed()]
+
+    async with cluster(1, hosts=[]) as c:
+        await c.node(0).run(lambda node: node.queue("poison", str).put("poison"))
+        await c.node(0).run(lambda node: node.queue("healthy", str).put("healthy"))
+        for _ in range(5):
+            await c.node(0).run(serve)
+            await killed.wait()
+            killed.clear()
+            await c.kill(0)
+            await c.start(0)
+        await c.node(0).run(serve)
+        await asyncio.sleep(10)
+        assert (done, await c.node(0).run(failed)) == (["healthy"], ["poison"])
