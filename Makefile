@@ -23,7 +23,7 @@ SECONDS ?= 60
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := check
-.PHONY: setup demo test test-all check lint coverage coverage-bounds format bench peers hostile chaos simulate fuzz wheel docs
+.PHONY: setup demo test test-all check lint coverage coverage-bounds format bench peers hostile chaos simulate swarm fuzz wheel docs
 
 setup: $(VENV)/dev
 
@@ -78,6 +78,9 @@ simulate: $(VENV)/dev
 	$(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story locks
 	$(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story limiters
 	SEED=$(SEED) SEEDS=$(SEEDS) $(BIN)/python -m pytest -q tests/simulation/test_seeds.py
+
+swarm: $(VENV)/test
+	$(BIN)/python -m tests.swarm --first $(SEED) --count $(SEEDS) $(ARGS)
 
 fuzz: $(VENV)/dev
 	$(BIN)/python -m tests.fuzz.run --seconds $(SECONDS) $(ARGS)

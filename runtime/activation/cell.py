@@ -169,15 +169,22 @@ class Cell(Mailbox):
             or (self.actor is None and not self._can_create_inline())
         ):
             return NOT_NOW
-        runner = runners.take()
+        runner = runners.parked.pop() if runners.parked else runners.take()
         self.task = runner.task
-        refusal = None if self.actor is not None else self._create_inline(runner, envelope, now)
+        running = None if self.actor is not None else self._create_inline(runner, envelope, now)
         self.number = self.turn = number = self.number + 1
         self.current = envelope
         self.since = self.last_used = now
-        rest = runners.begin(runner, (self, number, envelope), refusal or self._open_inline(envelope))
+        if running is None:
+            running = self._open_transaction(envelope) if envelope[0].is_transaction else host.invoke(self, envelope)
+        rest = runners.begin(runner, (self, number, envelope), running)
         if rest is None:
-            return self._finish(runner)
+            if self.transaction is not None:
+                return self._finish_transaction(runner)
+            self.task = self.current = None  # `_release`, without a call
+            if self.queue or self.requests or self.retiring is not None or self.fault is not None:
+                self.start()
+            return runners.release(runner)
         if envelope[0].is_side:  # a reader holds the actor only during its first step
             self._add_side_turn(number, envelope, runner)
             runner.give(partial(self._side_turn, envelope, number, rest))
@@ -186,15 +193,13 @@ class Cell(Mailbox):
             runner.give(partial(self._drain, rest))
         return SUSPENDED
 
-    def _open_inline(self, envelope: Envelope) -> Awaitable[Any]:
-        """Return the coroutine of an inline turn."""
-        return self.host.invoke(self, envelope)
+    def _open_transaction(self, envelope: Envelope) -> Awaitable[Any]:
+        """Return the coroutine of a durable actor's inline turn."""
+        raise AssertionError("only the cell of a durable actor has transactions")
 
-    def _finish(self, runner: Runner) -> Any:
-        """End an inline turn whose handler has returned, with the result of `run_now`."""
-        value = self.host.runners.release(runner)
-        self._release()
-        return value
+    def _finish_transaction(self, runner: Runner) -> Any:
+        """Save a durable actor's inline turn whose handler has returned, with the result of `run_now`."""
+        raise AssertionError("only the cell of a durable actor has transactions")
 
     def _release(self) -> None:
         """Free the actor after an inline turn, and drain what has arrived during it."""

@@ -35,7 +35,10 @@ def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
     if getattr(type(actor), message.name, None) is not function:
         function = _present_function(type(actor), message)
     try:
-        running = function(actor, *args, **kwargs) if kwargs else function(actor, *args)
+        if kwargs:
+            running = function(actor, *args, **kwargs)
+        else:  # unpacking one argument would take a tenth of the turn's time
+            running = function(actor, args[0]) if len(args) == 1 else function(actor, *args)
     except TypeError as error:
         return raising(classify_error(cell, message, error))
     if message.streams:

@@ -57,12 +57,14 @@ def _swap_by_protocol(loop: Any, task: Any) -> Any:
     return before
 
 
-RUNNING: Final = cast("dict[Any, Any] | None", vars(asyncio.tasks).get("_current_tasks"))
+RUNNING: Final = cast("dict[Any, Any]", vars(asyncio.tasks).get("_current_tasks"))
 """The current task of each loop. On Python 3.11 it is used directly: a wrapper would cost more than the swap."""
 
 swap_task = cast(
     "Callable[[Any, Any], Any] | None",
-    vars(asyncio.tasks).get("_swap_current_task", _swap_by_protocol if RUNNING is None else None),
+    vars(asyncio.tasks).get(
+        "_swap_current_task", None if "_current_tasks" in vars(asyncio.tasks) else _swap_by_protocol
+    ),
 )
 """Sets the loop's current task (or None) and returns the previous one. None where `RUNNING` is used instead."""
 
@@ -199,26 +201,26 @@ class Runners:
             None if the handler has returned, with its result in `runner.value`. Otherwise the rest of the turn, which
             the runner must await; it raises if the first step did.
         """
-        task, loop, tasks = runner.task, self.loop, RUNNING
-        if swap_task is not None or tasks is None:
-            caller = swap_task(loop, task)  # type: ignore[misc]
+        loop, swap = self.loop, swap_task
+        if swap is not None:
+            caller = swap(loop, runner.task)
         else:
-            caller = tasks.get(loop)
-            tasks[loop] = task
+            caller = RUNNING.get(loop)
+            RUNNING[loop] = runner.task
         self.depth += 1
         try:
-            yielded = runner.run(runner.step, (turn, running))
+            yielded = runner.context.run(runner.step, (turn, running))
         except BaseException as error:
             runner.renew()
             return raising(error)
         finally:
             self.depth -= 1
-            if swap_task is not None or tasks is None:
-                swap_task(loop, caller)  # type: ignore[misc]
+            if swap is not None:
+                swap(loop, caller)
             elif caller is None:
-                del tasks[loop]
+                del RUNNING[loop]
             else:
-                tasks[loop] = caller
+                RUNNING[loop] = caller
         return None if yielded is DONE else resumed(runner.pump, yielded, runner)
 
     def release(self, runner: Runner) -> Any:

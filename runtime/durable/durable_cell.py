@@ -299,17 +299,17 @@ class DurableCell(Cell):
             return NOT_NOW
         return super().run_now(envelope, now)
 
-    def _open_inline(self, envelope: Envelope) -> Awaitable[Any]:
-        if envelope[0].is_side or not envelope[0].is_transaction:
+    def _open_transaction(self, envelope: Envelope) -> Awaitable[Any]:
+        if envelope[0].is_side:
             return self._run_handler(envelope)
         self._begin_transaction((self, self.turn, envelope))
         return self.host.invoke(self, envelope)
 
-    def _finish(self, runner: Runner) -> Any:
+    def _finish_transaction(self, runner: Runner) -> Any:
         """Save the turn without a task if the store supports that. A turn with effects continues in the runner."""
         transaction = self.transaction
-        if transaction is None or self.actor is None:
-            return super()._finish(runner)
+        assert transaction is not None, "the turn has opened it"
+        assert self.actor is not None, "a durable actor is not created inline"
         if not (self.cancelling or transaction.has_effects or transaction.is_deleting):
             ended = self._save_now(runner, self.actor, transaction.items)
             if ended is not NOT_NOW:

@@ -50,6 +50,8 @@ TEXT_MAX = 1024
 
 CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
 
+_NAMES = frozenset({str})
+
 Verb = Callable[..., Awaitable[Any]]
 
 
@@ -88,10 +90,10 @@ class Incoming:
             _, _, key, version, *args = frame
         elif code == wire.REQUEST_X:
             _, number, _, key, ttl, version, (args, kwargs, links, trace, origin, hops, once) = frame
-            chain = tuple(map(tuple, links))
+            chain = tuple(map(tuple, links)) if links else ()
         else:
             _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
-        if type(args) is not list or type(kwargs) is not dict or (kwargs and set(map(type, kwargs)) != {str}):
+        if type(args) is not list or type(kwargs) is not dict or not _NAMES.issuperset(map(type, kwargs)):
             raise CodecError("a message with malformed arguments")
         for entry in chain:
             if len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str):
@@ -108,7 +110,7 @@ class Incoming:
         if link is not None:
             chain = link.weigh(chain)
         envelope: Envelope = (message, args, kwargs or None, sink, number, deadline, chain, trace)
-        if not self.drop_if_cancelled(link, key, envelope):
+        if link is None or not (link.cancelled and self.drop_if_cancelled(link, key, envelope)):
             self._place(link, kind, key, envelope, version, hops, once)
 
     def _check(self, number: Any, ttl: Any, trace: Any, origin: Any, hops: Any, once: Any) -> None:
