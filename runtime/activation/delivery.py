@@ -15,7 +15,7 @@ class Delivery:
 
     Attributes:
         message_id: The same in every attempt.
-        sender: Names the sender's row; empty for a turn of the runtime itself, whose argument is its work.
+        sender: Names the sender's line. Empty for a turn of the runtime itself, whose argument is its work.
         number: Greater than the numbers of the sender's earlier messages.
         is_giving_up: Whether the message will not take effect, and the turn only records that.
         has_receipt: Whether the target has stored that it handled the message.

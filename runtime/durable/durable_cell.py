@@ -19,7 +19,6 @@ any turn is saved soon after by a turn of its own (`upkeep`); if that is impossi
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import os
 import time
@@ -42,35 +41,34 @@ from ringcast.errors import (
 from ...actors.actor import Actor
 from ...actors.blame import Blame, blame
 from ...actors.durable import DurableActor
-from ...actors.method_names import own_message
 from ...actors.reminders import Schedule
 from ...actors.stored import Stored, declared_in
 from ...actors.turn import Turn, current_turn
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
-from ..activation.context import ActivationContext, open_transaction
+from ..activation.context import open_transaction
 from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
 from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import KEEP, REMEMBERED_MAX, Remembered
-from ..activation.ownership import FENCED
 from ..activation.runner import DONE, resumed
 from ..codec.unknown_fields import carrying
 from ..stores import Claimed, Reply, Write, Written
+from .durable_context import DurableContext
 from .inline_save import InlineSave
 from .node_store import KEEP_ROUND
 from .outbox import Outbox
 from .read_guard import ReadGuard
 from .reminder_pages import ReminderPages
-from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
+from .reminder_table import NO_REMINDERS, ReminderTable
 from .reminders import Reminders
-from .row_format import is_only_head, pages_of, split_head, with_reminders
+from .row_format import is_only_head, split_head, with_reminders
 from .row_items import AT_ONCE, OUTBOX, RowItems
 from .row_names import reply_key
 from .state_parts import NOTED_MAX, StateParts
 from .stored_collections import open_collection
 from .transaction import ItemChanges, Transaction
-from .upkeep import Upkeep
+from .upkeep import USE_A_TURN, Upkeep
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -89,8 +87,6 @@ VIEW_WAIT = 1.0
 SLICED_STATE = 128 << 10
 """The encoded size in bytes above which a state is checked for changes in slices."""
 
-_USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
-
 
 class DurableCell(Cell):
     """One activation of a durable actor."""
@@ -102,24 +98,24 @@ class DurableCell(Cell):
         "_background_ver",
         "_claimed",
         "_form",
-        "_is_stale",
         "_is_stored",
-        "_items",
         "_may_have_strayed",
         "_operation",
-        "_outbox",
         "_parts",
         "_plain_row",
         "_read_guard",
         "_replies_since_prune",
-        "_row",
         "_unknown",
         "_upkeep",
         "has_unchecked_reads",
         "is_claiming",
         "is_saving",
+        "is_stale",
+        "items",
         "last_saved",
+        "outbox",
         "reminders",
+        "row",
         "store",
         "transaction",
         "version",
@@ -136,10 +132,10 @@ class DurableCell(Cell):
         self.has_unchecked_reads = False
         """Whether a `read_only` handler may have left a change in the state; see `read_guard`."""
         self._read_guard: ReadGuard | None = None
-        self._row = self._plain_row = self.store.row_of(kind.actor, key)
+        self.row = self._plain_row = self.store.row_of(kind.actor, key)
         self._form = self.store.form_of(kind.actor)
         self._claimed: Claimed | None = None
-        self._is_stale = False
+        self.is_stale = False
         """Whether another activation may own the row, or its content is unknown."""
         self._operation = 0
         self.version = 0
@@ -149,8 +145,8 @@ class DurableCell(Cell):
         """The row's version when a handler's task last ran outside a transaction."""
         self._may_have_strayed = False
         """Whether the state may have changed outside a transaction since it was last compared or saved."""
-        self._items: RowItems | None = None
-        self._outbox: Outbox | None = None
+        self.items: RowItems | None = None
+        self.outbox: Outbox | None = None
         self._upkeep: Upkeep | None = None
         self._parts: StateParts | None = None
         self.last_saved = b""
@@ -164,8 +160,8 @@ class DurableCell(Cell):
     async def _prepare(self) -> bool:
         """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
-        self._is_stale = self.has_unchecked_reads = self._may_have_strayed = False
-        self._items = self._outbox = self._parts = None
+        self.is_stale = self.has_unchecked_reads = self._may_have_strayed = False
+        self.items = self.outbox = self._parts = None
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
@@ -199,9 +195,9 @@ class DurableCell(Cell):
         while self.retiring is None:
             view = self.host.kinds.view
             assert view is not None, "messages come with the first view"
-            self._row, claimed = await self.store.claim_actor(self.kind.actor, self.key, view.lineage, view.number)
+            self.row, claimed = await self.store.claim_actor(self.kind.actor, self.key, view.lineage, view.number)
             if claimed is not None:
-                return await self._load_pages(await self._load_head(claimed))
+                return await self._load_items(claimed)
             if monotonic() > end:
                 raise StaleActivation(
                     f"the owner of a view newer than view {view.number} of node {self.host.node_id} has claimed it, "
@@ -211,37 +207,24 @@ class DurableCell(Cell):
             await self.host.wait_for_view(VIEW_WAIT)
         return None
 
-    async def _load_head(self, claimed: Claimed) -> Claimed:
-        """Find the row's collections and load its unsent messages, if it has any. Return the row without them."""
+    async def _load_items(self, claimed: Claimed) -> Claimed:
+        """Load the row's unsent messages and pages of reminders, if it has any. Return the row with its bare state."""
         payload, head = split_head(claimed.payload)
-        if head is None:
-            return claimed
         try:
-            self._items = items = RowItems(self.store, self._row, head)
-            if OUTBOX in items.committed:
-                outbox = Outbox(self, items, self._row)
-                await outbox.load()
-                self._outbox = outbox
+            if head is not None:
+                self.items = RowItems(self.store, self.row, head)
+                self._warn_of_undeclared(self.items)
+                if OUTBOX in self.items.committed:
+                    await self.open_outbox().load()
+            payload = await self.reminders.load_pages(payload)
         except (CodecError, TypeError, ValueError) as error:
             raise self._undecodable(error) from error
-        for name in items.committed.keys() - declared_in(self.kind.actor.cls).keys() - {OUTBOX}:
+        return claimed if payload is claimed.payload else Claimed(claimed.ver, claimed.schema, payload)
+
+    def _warn_of_undeclared(self, items: RowItems) -> None:
+        for name in sorted(items.committed.keys() - declared_in(self.kind.actor.cls).keys() - {OUTBOX}):
             advice = f"if its attribute was renamed, declare it with name={name!r}"
             self.host.log.warning("a stored collection is not declared", actor=self.name, name=name, advice=advice)
-        return Claimed(claimed.ver, claimed.schema, payload)
-
-    async def _load_pages(self, claimed: Claimed) -> Claimed:
-        """Load the row's pages of reminders, if it has any. Return the row without its reference to them."""
-        self.reminders.pages = None
-        if (paged := pages_of(claimed.payload)) is None:
-            return claimed
-        state, prefix, count = paged
-        store, pages = self.store, ReminderPages(prefix)
-        try:
-            self.reminders.known = await pages.load(store.item_store(), self._row, count, store.codec)
-        except (CodecError, TypeError, ValueError) as error:
-            raise self._undecodable(error) from error
-        self.reminders.pages = pages
-        return Claimed(claimed.ver, claimed.schema, state)
 
     def _next_epoch(self) -> int:
         assert self._claimed is not None, "an actor is made after its row was claimed"
@@ -271,19 +254,20 @@ class DurableCell(Cell):
         self.last_saved = self._packed(durable)
         self._encode_reminders()
         self.reminders.saved()
-        if self._outbox is not None:
-            self._outbox.open()
-        if self.has_leftovers:
+        if self.outbox is not None:
+            self.outbox.open()
+        if self.items is not None and self.items.has_garbage:
             self.upkeep.soon()
 
     async def _run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
         assert turn is not None
         await self._transact(actor.on_start(), turn[2])
+        self._parts = None  # most actors are idle, and should take little memory
 
     async def run_on_stop(self, actor: Actor, reason: str) -> None:
         """Run `on_stop` and save its changes, unless the actor has failed or the activation is stale."""
-        if self._is_stale or reason == "failed":
+        if self.is_stale or reason == "failed":
             await actor.on_stop(reason)
             return
         turn = current_turn.get()
@@ -295,7 +279,7 @@ class DurableCell(Cell):
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
         """Start a turn inline like `Cell.run_now`, unless the state must first be loaded again or checked."""
-        if self._is_stale or (self.has_unchecked_reads and not envelope[0].is_side):
+        if self.is_stale or (self.has_unchecked_reads and not envelope[0].is_side):
             return NOT_NOW
         return super().run_now(envelope, now)
 
@@ -364,11 +348,11 @@ class DurableCell(Cell):
     def _written(self, write: Write, state: bytes) -> None:
         self.last_saved, self._parts = state, None
         self._is_stored = write.payload is not None
-        if (items := self._items) is not None:
+        if (items := self.items) is not None:
             self._is_stored = not is_only_head(write.payload)
             items.commit()
-            if self._outbox is not None:
-                self._outbox.commit()
+            if self.outbox is not None:
+                self.outbox.commit()
             if items.has_garbage:
                 self.upkeep.soon()
         if self.reminders.known is not NO_REMINDERS:
@@ -403,7 +387,7 @@ class DurableCell(Cell):
         """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
         method = envelope[0].name
         key = reply_key(method, sink.key)
-        found = await self.store.reply(self._row, key)
+        found = await self.store.reply(self.row, key)
         if found is None:
             return await self._transact(super()._run_handler(envelope), envelope, key)
         arguments, value = self.store.codec.unpack(found)
@@ -443,9 +427,9 @@ class DurableCell(Cell):
         if self._may_have_strayed:
             self._may_have_strayed, self._parts = False, None
             transaction.before = self.snapshot()
-        if self._parts is None:
-            has_attributes = len(actor.__dict__) > 2 or actor.__slots__  # besides `context` and `state`
-            self._parts = StateParts(actor.state, NOTED_MAX if has_attributes else 1)
+        most = NOTED_MAX if len(actor.__dict__) > 2 or actor.__slots__ else 1  # attributes besides context and state
+        if self._parts is None or self._parts.most < most:
+            self._parts = StateParts(actor.state, most)
         return transaction
 
     async def _transact(self, running: Awaitable[Any], envelope: Envelope, once: str | None = None) -> Any:
@@ -482,18 +466,18 @@ class DurableCell(Cell):
 
     def _roll_back(self, transaction: Transaction) -> None:
         transaction.discard()
-        if self._items is not None:
-            self._items.roll_back()
-        if self._outbox is not None:
-            self._outbox.roll_back()
+        if self.items is not None:
+            self.items.roll_back()
+        if self.outbox is not None:
+            self.outbox.roll_back()
         before = transaction.before or self.last_saved
-        if self._is_stale and before != self.last_saved:
-            self._report_stray_change("the actor's last save has failed")
+        if self.is_stale and before != self.last_saved:
+            self.upkeep.report_loss("the actor's last save has failed")
         elif transaction.has_company and self.snapshot() != before:
             self.host.log.warning(
                 "a turn is rolled back, and with it whatever a task changed in the state meanwhile",
                 actor=self.name,
-                advice=_USE_A_TURN,
+                advice=USE_A_TURN,
             )
         if before != self.last_saved:
             self.note_stray_change()
@@ -518,7 +502,7 @@ class DurableCell(Cell):
         """Write the state if it has changed, then release the turn's effects."""
         reminders = self.reminders
         is_same = len(self.last_saved) > SLICED_STATE and await self._is_unchanged(transaction)
-        if reminders.outgrow_row and await self.store.allows_reminder_pages(self._row):
+        if reminders.outgrow_row and await self.store.allows_reminder_pages(self.row):
             reminders.pages = ReminderPages()
         if transaction.spoiled_by is not None:
             raise self.failure(
@@ -547,7 +531,7 @@ class DurableCell(Cell):
     @property
     def _has_item_changes(self) -> bool:
         """Whether the running turn has changed a collection or the outbox."""
-        items, outbox = self._items, self._outbox
+        items, outbox = self.items, self.outbox
         return items is not None and (items.has_changes or (outbox is not None and outbox.has_changes))
 
     def _next_write(
@@ -577,17 +561,17 @@ class DurableCell(Cell):
         stored = payload if self._is_stored or payload != self.last_saved else None  # an initial state is not stored
         if is_deletion:
             stored = None
-        if (row_items := self._items) is not None:
+        if (row_items := self.items) is not None:
             if row_items.has_collections:  # unless it has collections, which may depend on it
                 stored = payload
-            if self._outbox is not None:
-                self._outbox.plan()
+            if self.outbox is not None:
+                self.outbox.plan()
             stored, items = row_items.payload(stored), (*items, *row_items.changes.items())
             due = AT_ONCE if row_items.has_work else due
         replies = () if reply is None else (reply,)
         self._operation += 1
         op_id = self._operation.to_bytes(16, "big")
-        return Write(self._row, self.version, op_id, self._form.schema, stored, due, replies, keep, items)
+        return Write(self.row, self.version, op_id, self._form.schema, stored, due, replies, keep, items)
 
     async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
         """Commit a write. `first` is the result of the first attempt, if that was already started.
@@ -602,13 +586,13 @@ class DurableCell(Cell):
         try:
             await self.store.write(write, first)
         except StoreError as error:
-            self._is_stale = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
+            self.is_stale = isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
             what = f"{self.name} could not save its changes: {error.args[0]}"
             if error.certainty is NOT_SENT:
                 what += ". The turn is undone: the call can be made again"
             raise self.failure(what, type(error), error.certainty) from error
         except BaseException:
-            self._is_stale = True
+            self.is_stale = True
             raise
         finally:
             self.is_saving = False
@@ -620,7 +604,7 @@ class DurableCell(Cell):
     @property
     def is_sound(self) -> bool:
         """Whether the actor exists, and its state is known to match its row."""
-        return super().is_sound and not self._is_stale
+        return super().is_sound and not self.is_stale
 
     def note_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
@@ -629,7 +613,8 @@ class DurableCell(Cell):
             self._may_have_strayed = True
             self.upkeep.later()
         elif open_transaction() is not self.transaction:
-            self.transaction.has_company = True
+            is_own_block = self.requests and self.requests[0].task is asyncio.current_task()  # about to enter it
+            self.transaction.has_company |= not is_own_block
 
     def note_stray_change(self) -> None:
         """Have a change of the state that was made outside any turn saved at once."""
@@ -641,10 +626,6 @@ class DurableCell(Cell):
         self._may_have_strayed = self.actor is not None and self.snapshot() != self.last_saved
         return self._may_have_strayed
 
-    def _report_stray_change(self, why: str) -> None:
-        what = "the state was changed outside any turn, and that change is lost"
-        self.host.log.error(what, actor=self.name, reason=why, advice=_USE_A_TURN)
-
     @property
     def upkeep(self) -> Upkeep:
         """Plans the turns that no message asks for."""
@@ -653,46 +634,24 @@ class DurableCell(Cell):
         return self._upkeep
 
     @property
-    def has_leftovers(self) -> bool:
-        """Whether delivered messages or removed items wait to be deleted."""
-        items, outbox = self._items, self._outbox
-        return items is not None and (items.has_garbage or (outbox is not None and outbox.has_delivered))
-
-    async def tidy(self) -> None:
-        """Delete leftovers and save the state, as the work of a transaction."""
-        transaction = self.require_transaction("upkeep")
-        transaction.before = None  # a state that cannot be saved must not stay
-        is_stray = self.snapshot() != self.last_saved
-        try:
-            if self._items is not None:
-                await self._items.sweep()
-            if self._outbox is not None:
-                self._outbox.plan()
-            await self._save(transaction)
-        except (StoreError, CodecError, TypeError) as error:
-            if is_stray:
-                self._report_stray_change(str(error))
-            raise
-
-    @property
     def is_idle(self) -> bool:
         """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work."""
-        return super().is_idle and not (self._items is not None and self._items.has_work)
+        return super().is_idle and not (self.items is not None and self.items.has_work)
 
     async def end_tasks(self) -> None:
         """End the tasks like `Cell.end_tasks`, then save what is left to save."""
         await super().end_tasks()
-        if self.actor is None or self._is_stale or self.fault is not None:
-            return
-        if self.retiring == FENCED:
-            if self.has_stray_change():
-                self._report_stray_change("its node was declared lost")
-        elif self.has_stray_change() or (self._outbox is not None and self._outbox.has_delivered):
-            self.number = self.turn = self.number + 1
-            envelope: Envelope = (self.kind.hooks["on_stop"], (), None, None, 0, math.inf, (), None)
-            current_turn.set((self, self.turn, envelope))
-            with contextlib.suppress(StoreError, CodecError, TypeError):  # `tidy` reports a loss
-                await self._transact(self.tidy(), envelope)
+        try:
+            await self.upkeep.finish()
+        finally:
+            self._leave_work()  # `on_stop` may have added some
+
+    async def run_own_turn(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run `work` as a transaction in the task that is ending the activation."""
+        self.number = self.turn = self.number + 1
+        envelope: Envelope = (self.kind.hooks["on_stop"], (), None, None, 0, math.inf, (), None)
+        current_turn.set((self, self.turn, envelope))
+        await self._transact(work(), envelope)
 
     @property
     def has_background_work(self) -> bool:
@@ -708,49 +667,45 @@ class DurableCell(Cell):
 
     def stored_row(self) -> tuple[str, Claimed] | None:
         """Return the row's name and its content as of the last save, or None if only the store knows it."""
-        if self.actor is None or self._is_stale:
+        if self.actor is None or self.is_stale:
             return None
         payload = with_reminders(self.last_saved, self.reminders.known.committed())
         stored = payload if self._is_stored else None
-        if self._items is not None:
-            stored = self._items.committed_payload(stored)
-        return self._row, Claimed(self.version, self._form.schema, stored)
+        if self.items is not None:
+            stored = self.items.committed_payload(stored)
+        return self.row, Claimed(self.version, self._form.schema, stored)
 
     def restore(self, payload: bytes) -> None:
         """Roll back to `last_saved`, or to a `snapshot` that was taken since then outside a transaction."""
-        if self.actor is None or self._is_stale:
+        if self.actor is None or self.is_stale:
             return  # the actor never started, or is about to end
         actor = cast("DurableActor[Any]", self.actor)
         try:
             self.reminders.roll_back(self.store)
             saved, _ = self._unpacked(payload, self._form.schema, actor)
-            if self.snapshot() != payload:
-                self._restore_state(actor, saved)
+            parts, self._parts = self._parts or StateParts(None, 1), None
+            if self.snapshot() != payload or parts.have_moved(actor.state):
+                actor.state = parts.restored(saved, self.store.codec.pack)
+                self._warn_of_holder(parts.holder_of_replaced(vars(actor)))
             if payload == self.last_saved:
                 self.last_saved = self._packed(actor)  # sets may have another order now
         except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
-            self._is_stale = True
+            self.is_stale = True
             self.host.log.error("a state cannot be undone, so its activation ends", actor=self.name, exc_info=error)
         self.reminders.arm()
 
-    def _restore_state(self, actor: DurableActor[Any], saved: Any) -> None:
-        parts, self._parts = self._parts or StateParts(None, 1), None
-        actor.state = parts.restored(saved, self.store.codec.pack)
-        attributes = {name: value for name, value in vars(actor).items() if name not in ("context", "state")}
-        if (name := parts.holder_of_replaced(attributes)) is not None:
-            self.host.log.error(
-                "an attribute refers to a part of the state that a rollback has replaced: changes to it are not saved",
-                actor=self.name,
-                attribute=name,
-                advice="keep a key or an index instead, and look the part up in self.state",
-            )
+    def _warn_of_holder(self, attribute: str | None) -> None:
+        if attribute is not None:
+            what = "an attribute refers to a part of the state that a rollback has replaced: its changes are not saved"
+            advice = "keep a key or an index instead, and look the part up in self.state"
+            self.host.log.error(what, actor=self.name, attribute=attribute, advice=advice)
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Handle a turn's error like `Cell.raised`, and end a stale activation so that the row is claimed again.
 
         For a keyed actor, being fenced does not count as a failure: it is reactivated without a backoff.
         """
-        if not self._is_stale:
+        if not self.is_stale:
             return super().raised(envelope, error)
         sink = envelope[3]
         if self.spawn_state is not None:
@@ -798,7 +753,7 @@ class DurableCell(Cell):
 
     def _undecodable(self, error: Exception) -> StoreError:
         return self.failure(
-            f"{self.name}: what is stored in row {self._row} does not decode: {error}. Nothing is written over it: "
+            f"{self.name}: what is stored in row {self.row} does not decode: {error}. Nothing is written over it: "
             f"repair or delete the row in the store (`ringcast state delete`)"
         )
 
@@ -854,55 +809,30 @@ class DurableCell(Cell):
         for name in list(self.reminders.known):
             self.reminders.forget(name)
         transaction.is_deleting = self._is_stored
-        if self._items is not None:
-            self._items.remove_collections()
-            await self._items.sweep(partial(self.require_change, "context.delete_state()"))
+        if self.items is not None:
+            self.items.remove_collections()
+            await self.items.sweep(partial(self.require_change, "context.delete_state()"))
 
     def open_items(self) -> RowItems:
         """Return the row's items, or raise `ConfigError` if the store keeps none."""
-        if self._items is None:
-            self._items = RowItems(self.store, self._row)
-        return self._items
+        if self.items is None:
+            self.items = RowItems(self.store, self.row)
+        return self.items
 
     def collection(self, declared: Stored[Any]) -> object:
         """Return a stored collection; see `stored_list`."""
         return open_collection(self, declared)
 
-    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        """See `Context.send`."""
-        self.require_change("context.send()")
-        self.store.post.require_sender(self)
-        if self._outbox is None:
-            self._outbox = Outbox(self, self.open_items(), self._row)
-        self._outbox.send(method, args, kwargs)
+    def open_outbox(self) -> Outbox:
+        """Return the outbox; see `open_items` for errors."""
+        if self.outbox is None:
+            self.outbox = Outbox(self, self.open_items())
+        return self.outbox
 
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """See `Context.remind`."""
         self.require_transaction("context.remind()")
-        if not isinstance(name, str) or not 0 < len(name) <= 200:
-            raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
-        if not isinstance(when, Schedule):
-            raise TypeError(f"remind({name!r}, {when!r}): it takes At(when), Every(seconds) or Cron(pattern, tz)")
-        message = own_message(self.kind.actor, self.actor, method)
-        if message is None or message.options.read_only:
-            raise TypeError(
-                f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
-            )
-        if message.options.background:
-            raise TypeError(f"a reminder's tick is a transaction, so give it a handler that tells {message.name}")
-        if not self.store.is_readable(self._row):
-            raise TypeError(f"the key of {self.name} is too long for reminders: use a digest of it")
-        codec = self.store.codec  # the store's codec never pickles
-        try:
-            args = cast("tuple[Any, ...]", codec.copy(args))
-        except CodecError:
-            raise codec.explain(args, "args") from None
-        self.reminders.keep(Reminder.at(name, when, time.time(), message.name, args))
-
-    async def forget(self, name: str) -> bool:
-        """See `Context.forget`."""
-        self.require_transaction("context.forget()")
-        return self.reminders.forget(name)
+        self.reminders.set(name, when, method, args)
 
     # ---- reminders ---------------------------------------------------------------------------------
 
@@ -925,14 +855,10 @@ class DurableCell(Cell):
             reminders.succeeded(name)
         except Exception as error:
             failures = self.kind.actor.failures
-            if self._is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
+            if self.is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
                 raise
             # The tick was rolled back and is still due. Callers and other reminders do not wait for its retry.
-            pause = round(reminders.failed(name, f"{error!r:.300}"), 3)
-            what = "a reminder's message failed, and is told again after a pause"
-            self.host.log.error(
-                what, actor=self.name, reminder=name, method=envelope[0].name, pause=pause, exc_info=error
-            )
+            reminders.raised(name, envelope[0].name, error)
         finally:
             reminders.ended(name)
 
@@ -950,45 +876,18 @@ class DurableCell(Cell):
         """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""
         super().cancel_timers()
         self.reminders.disarm()
+        self._leave_work()
+        if self.task is None and not self.is_stale and self.has_stray_change():  # no `end_tasks` follows
+            self.upkeep.report_loss("its activation has ended")
+
+    def _leave_work(self) -> None:
+        """Leave reminders, unsent messages and garbage to the next activation."""
         due = self.reminders.due_again()
         if self._upkeep is not None:
             self._upkeep.cancel()
-        if self._outbox is not None:
-            self._outbox.close()
-        if self._items is not None and (self._items.has_work or self._is_stale):
+        if self.outbox is not None:
+            self.outbox.close()
+        if self.items is not None and (self.items.has_work or self.is_stale):
             due = time.time() + RETRY
-        if self.task is None and not self._is_stale and self.has_stray_change():  # no `end_tasks` follows
-            self._report_stray_change("its activation has ended")
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
             self.store.expect(self.kind, self.key, due)
-
-
-class DurableContext(ActivationContext):
-    """Implements the `Context` of a durable actor."""
-
-    __slots__ = ("_durable",)
-
-    def __init__(self, cell: DurableCell) -> None:
-        """Bind to the activation in `cell`."""
-        super().__init__(cell)
-        self._durable = cell
-
-    async def save(self) -> None:
-        """Save the state now."""
-        await self._durable.save()
-
-    async def delete_state(self) -> None:
-        """Delete the state with the turn's save."""
-        await self._durable.delete_state()
-
-    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        """Save a message with the state, and deliver it afterwards."""
-        self._durable.send(method, args, kwargs)
-
-    async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
-        """Store a reminder with the state."""
-        await self._durable.remind(name, when, method, args)
-
-    async def forget(self, name: str) -> bool:
-        """Remove a reminder; return whether it existed."""
-        return await self._durable.forget(name)

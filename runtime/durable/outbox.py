@@ -18,12 +18,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import hashlib
-import inspect
 import os
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
-from uuid import UUID
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull
@@ -36,6 +34,7 @@ from ...actors.signatures import signature
 from ...actors.verbs import message_parts
 from .post import Outcome, Report, Target
 from .row_items import OUTBOX, Extent, RowItems
+from .row_names import row_id
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -59,6 +58,9 @@ _COUNT_BITS = 17
 """The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX`."""
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 5.0
+
+Name = tuple[str, Any]
+"""The class name and the key of a target. Refs to one spawned actor may differ in their node."""
 
 
 class Sent(NamedTuple):
@@ -114,19 +116,18 @@ class Outbox:
         aside: The messages that are put aside, by number.
     """
 
-    def __init__(self, cell: DurableCell, items: RowItems, row: str) -> None:
+    def __init__(self, cell: DurableCell, items: RowItems) -> None:
         """Start empty, and deliver nothing before `open`."""
         self.aside: dict[int, Sent] = {}
         self._cell, self._items, self._post = cell, items, cell.store.post
-        self._sender = hashlib.blake2b(row.encode(), digest_size=16).hexdigest()
         self._stored: dict[int, Sent] = {}
         self._bytes = 0
-        self._lines: dict[Target, _Line] = {}
+        self._lines: dict[Name, _Line] = {}
         self._delivered: list[int] = []
         """The stored messages that have taken effect."""
         self._staged: dict[int, Sent | None] = {}
         """The running turn's changes; None removes a message."""
-        self._added: Counter[Target] = Counter()
+        self._added: dict[Name, int] = {}
         self._added_count = self._added_bytes = 0
         self._planned: dict[int, Sent | None] = {}
         self._is_closed = False
@@ -190,38 +191,40 @@ class Outbox:
         elif owner is cell.actor and (own := own_message(cell.kind.actor, cell.actor, method)) is not None:
             method = getattr(cell.me, own.name)
         ref, message = message_parts(method, "context.send")
-        what = f"{cell.name} cannot send {display(ref._type_name, ref._key)}.{message.name}"
-        _check(what, ref, message, args, kwargs)
+
+        def refusal(why: object) -> str:
+            return f"{cell.name} cannot send {display(ref._type_name, ref._key)}.{message.name}: {why}"
+
+        if (why := _why_unfit(ref, message, args, kwargs)) is not None:
+            raise TypeError(refusal(why))
         codec, limit = cell.store.codec, cell.store.max_state_bytes
         try:
             packed = codec.pack([list(args), kwargs, ref._key])
         except CodecError:
-            raise CodecError(f"{what}: {codec.explain([*args, kwargs] if kwargs else list(args), 'args')}") from None
+            raise CodecError(refusal(codec.explain_arguments(args, kwargs))) from None
         if len(packed) > limit:
-            raise cell.failure(
-                f"{what}: its arguments take {len(packed)} bytes, and NodeConfig(max_state_bytes={limit}) is the most; "
-                f"send their location instead, or raise it"
-            )
+            size = f"its arguments take {len(packed)} bytes, and NodeConfig(max_state_bytes={limit}) is the most"
+            raise cell.failure(refusal(f"{size}; send their location instead, or raise it"))
         target = ref._type_name, plain_key(ref._key), ref._node
-        if (why := self._why_full(target, len(packed))) is not None:
-            advice = "`ringcast state unsent` shows what holds them up; try again later"
-            raise MailboxFull(f"{what}: {why}. {advice}", certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id)
-        self._add(Sent(0, str(UUID(bytes=os.urandom(16), version=4)), target, message.name, packed))
+        if (why := self._why_full(target[:2], len(packed))) is not None:
+            what = refusal(f"{why}. `ringcast state unsent` shows what holds them up; try again later")
+            raise MailboxFull(what, certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id)
+        self._add(os.urandom(16).hex(), target, message.name, packed)
 
-    def _why_full(self, target: Target, size: int) -> str | None:
-        if len(self._lines.get(target, ())) + self._added[target] >= LINE_MAX:
+    def _why_full(self, target: Name, size: int) -> str | None:
+        if len(self._lines.get(target, ())) + self._added.get(target, 0) >= LINE_MAX:
             return f"its outbox is full, with {LINE_MAX} messages for that target"
         count = len(self._stored) + self._added_count
         if count >= MESSAGES_MAX or (count and self._bytes + self._added_bytes + size > BYTES_MAX):
             return f"its outbox is full, with {count} messages of {self._bytes + self._added_bytes} bytes"
         return None
 
-    def _add(self, sent: Sent) -> None:
+    def _add(self, id: str, target: Target, method: str, packed: bytes) -> None:
         number = self._cell.version << _COUNT_BITS | self._added_count
-        self._staged[number] = sent._replace(number=number)
-        self._added[sent.target] += 1
+        self._staged[number] = Sent(number, id, target, method, packed)
+        self._added[target[:2]] = self._added.get(target[:2], 0) + 1
         self._added_count += 1
-        self._added_bytes += len(sent.packed)
+        self._added_bytes += len(packed)
 
     async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
         """Retry or drop messages that are put aside, by default all. Return their ids, or why that was not saved.
@@ -237,7 +240,7 @@ class Outbox:
             for sent in chosen:
                 self._staged[sent.number] = None
                 if is_retry:
-                    self._add(sent._replace(error=None))
+                    self._add(sent.id, sent.target, sent.method, sent.packed)
 
         error = await self._run(stage)
         return ([sent.id for sent in chosen], None) if error is None else ([], f"{self._cell.name}: {error}")
@@ -280,8 +283,8 @@ class Outbox:
             if (old := self._stored.pop(number, None)) is not None:
                 self._bytes -= len(old.packed)
                 self.aside.pop(number, None)
-                if old.target in self._lines:
-                    self._lines[old.target].pop(number, None)
+                if (line := self._lines.get(old.target[:2])) is not None:
+                    line.pop(number, None)
             if sent is not None:
                 self._keep(sent)
         self._delivered = [number for number in self._delivered if number in self._stored]
@@ -296,29 +299,31 @@ class Outbox:
         if sent.error is not None:
             self.aside[sent.number] = sent
             return
-        if sent.target not in self._lines:
-            line = self._lines[sent.target] = _Line()
-            self._cell.host.background(self._deliver(sent.target, line))
-        self._lines[sent.target][sent.number] = sent
+        if (line := self._lines.get(name := sent.target[:2])) is None:
+            line = self._lines[name] = _Line()
+            self._cell.host.background(self._deliver(name, line))
+        line[sent.number] = sent
 
     def roll_back(self) -> None:
         """Forget the changes since the last write."""
         self._planned = {}
         if self._staged:
-            self._staged, self._added = {}, Counter()
+            self._staged, self._added = {}, {}
             self._added_count = self._added_bytes = 0
 
     # ---- delivering --------------------------------------------------------------------------------
 
-    async def _deliver(self, target: Target, line: _Line) -> None:
+    async def _deliver(self, name: Name, line: _Line) -> None:
         cell, host = self._cell, self._cell.host
+        # Each line has its own receipt, because two names can lead to one row, as those of an edited script's class do.
+        sender = hashlib.blake2b((cell.row + row_id(*name)).encode(), digest_size=16).hexdigest()
         pauses, first = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0
         while batch := line.batch():
             if batch[0].number != first:
                 first, line.tries, line.error = batch[0].number, 0, None
             view, is_last = host.view_number, line.tries >= TRIES - 1 and not self._is_closed
             messages = [[sent.number, sent.id, sent.method, sent.packed] for sent in batch]
-            report = await self._post.send(target, self._sender, messages, is_last, is_again=line.error is not None)
+            report = await self._post.send(batch[0].target, sender, messages, is_last, is_again=line.error is not None)
             self._note_delivered(line, batch[: report.done])
             if report.done:
                 pauses, line.tries, line.error = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0, None
@@ -336,7 +341,7 @@ class Outbox:
                     await host.wait_for_view(next(pauses))
                 if view != host.view_number:
                     pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng)
-        del self._lines[target]
+        del self._lines[name]
 
     def _note_delivered(self, line: _Line, delivered: list[Sent]) -> None:
         for sent in delivered:
@@ -374,19 +379,21 @@ class Outbox:
         return {"actor": self._cell.name, "target": target, "method": sent.method, "id": sent.id, "error": error}
 
 
-_signature = cast("Callable[[Callable[..., Any]], inspect.Signature]", functools.lru_cache(1024)(signature))
-
-
-def _check(what: str, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    """Raise `TypeError` for a message that could never be delivered."""
+def _why_unfit(ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
+    """Return why a message could never be delivered, if that is so."""
     if message.streams:
-        raise TypeError(f"{what}: it streams its reply, which nobody would read")
+        return "it streams its reply, which nobody would read"
     if ref._type_name == POOL:
-        raise TypeError(f"{what}: a pool is not one target; send to a queue that its workers serve")
+        return "a pool is not one target; send to a queue that its workers serve"
     if ref._options is not None and ref._options.idempotency_key is not None:
-        raise TypeError(f"{what}: a sent message needs no idempotency key; its handler has context.message_id")
-    if message.function is not None:
-        try:
-            _signature(message.function).bind(None, *args, **kwargs)
-        except TypeError as error:
-            raise TypeError(f"{what}: {error}") from None
+        return "a sent message needs no idempotency key; its handler has context.message_id"
+    return None if message.function is None else _why_not_bound(message.function, len(args), *kwargs)
+
+
+@functools.lru_cache(1024)
+def _why_not_bound(function: Callable[..., Any], count: int, /, *keywords: str) -> str | None:
+    try:
+        signature(function).bind(None, *range(count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        return str(error)
+    return None

@@ -14,16 +14,20 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.clock import monotonic
+from ringcast.errors import CodecError
 
+from ...actors.method_names import own_message
+from ...actors.reminders import Schedule
 from ..activation.envelope import Envelope
 from .agenda import Agenda
 from .reminder_pages import IN_ROW_MAX, ReminderPages
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
-from .row_format import with_pages, with_reminders
+from .row_format import pages_of, with_pages, with_reminders
 
 if TYPE_CHECKING:
     from .alarms import Alarms
@@ -94,6 +98,17 @@ class Reminders:
         """Whether the reminders are in the row, and should move to pages."""
         return self.pages is None and len(self.known) > IN_ROW_MAX
 
+    async def load_pages(self, payload: bytes | None) -> bytes | None:
+        """Load the pages that a row's payload refers to, if any. Return the payload without that reference."""
+        self.pages = None
+        if (paged := pages_of(payload)) is None:
+            return payload
+        state, prefix, count = paged
+        store, pages = self._cell.store, ReminderPages(prefix)
+        self.known = await pages.load(store.item_store(), self._cell.row, count, store.codec)
+        self.pages = pages
+        return state
+
     def plan_write(self, state: bytes, store: NodeStore) -> tuple[bytes, ItemChanges]:
         """Return the payload and the item changes that store the reminders with an encoded state."""
         known, pages, pack = self.known, self.pages, store.codec.pack
@@ -118,6 +133,29 @@ class Reminders:
         self.known.roll_back(lambda data: store.codec.unpack_stored(data, spare=lambda parts: parts))
         if self.pages is not None and self.pages.is_empty:
             self.pages = None
+
+    def set(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        """Check the arguments of `Context.remind`, and keep the reminder."""
+        cell = self._cell
+        if not isinstance(name, str) or not 0 < len(name) <= 200:
+            raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
+        if not isinstance(when, Schedule):
+            raise TypeError(f"remind({name!r}, {when!r}): it takes At(when), Every(seconds) or Cron(pattern, tz)")
+        message = own_message(cell.kind.actor, cell.actor, method)
+        if message is None or message.options.read_only:
+            raise TypeError(
+                f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
+            )
+        if message.options.background:
+            raise TypeError(f"a reminder's tick is a transaction, so give it a handler that tells {message.name}")
+        if not cell.store.is_readable(cell.row):
+            raise TypeError(f"the key of {cell.name} is too long for reminders: use a digest of it")
+        codec = cell.store.codec  # the store's codec never pickles
+        try:
+            args = cast("tuple[Any, ...]", codec.copy(args))
+        except CodecError:
+            raise codec.explain(args, "args") from None
+        self.keep(Reminder.at(name, when, time.time(), message.name, args))
 
     def keep(self, reminder: Reminder) -> None:
         """Add or replace a reminder. An identical repeating one keeps its due time, even under a handler's alias."""
@@ -231,6 +269,13 @@ class Reminders:
         pause = cell.kind.actor.options.supervision.backoff.delay(times, cell.host.rng)
         self._pauses.put(name, time.time() + pause)
         return pause
+
+    def raised(self, name: str, method: str, error: Exception) -> None:
+        """Log that a tick's handler has raised, and plan the retry."""
+        pause = round(self.failed(name, f"{error!r:.300}"), 3)
+        what = "a reminder's message failed, and is told again after a pause"
+        cell = self._cell
+        cell.host.log.error(what, actor=cell.name, reminder=name, method=method, pause=pause, exc_info=error)
 
     def succeeded(self, name: str) -> None:
         """Reset a reminder's backoff."""

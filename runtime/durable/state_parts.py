@@ -7,13 +7,15 @@ shared, such as a constant. Below the noted levels, an unchanged part is kept an
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import functools
 import gc
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from types import CellType, FunctionType, MethodType
-from typing import Any, cast
+from typing import Any
 
 from ringcast.errors import CodecError
 
@@ -24,26 +26,33 @@ SEARCHED_MAX = 2000
 """The objects that a search for a reference to a replaced part visits."""
 
 _SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
-_LEAVES = set | bytearray
+_SEQUENCES = frozenset({list, tuple, deque})
+_FOLLOWED = MethodType, CellType, dict, list, tuple, deque
+_ABSENT = object()
 
 
 class StateParts:
     """The objects that a state consisted of at one moment."""
 
-    __slots__ = ("_noted", "_pack", "_replaced", "_root")
+    __slots__ = ("_noted", "_pack", "_replaced", "_root", "most")
 
     def __init__(self, state: object, most: int) -> None:
         """Note the parts of up to `most` containers, from the top."""
-        self._root = state
-        self._noted: dict[int, Any] = {}
-        """A shallow copy of each container, by its id. The copy above it keeps it alive."""
+        self._root, self.most = state, most
+        self._noted: dict[int, tuple[object, Any]] = {}
+        """Each container and its parts, by its id."""
         containers = [state]
         for container in containers:
             if (parts := _parts_of(container)) is not None:
-                self._noted[id(container)] = parts
+                self._noted[id(container)] = container, parts
                 if room := most - len(containers):
-                    below = islice(parts.values() if isinstance(parts, dict) else parts, NOTED_MAX)
-                    containers += islice((part for part in below if type(part) not in _SCALARS), room)
+                    containers += islice(filter(_is_composite, islice(_values(parts), NOTED_MAX)), room)
+
+    def have_moved(self, state: object) -> bool:
+        """Return whether a noted object is no longer in its place, even if an equal one is."""
+        return bool(self._noted) and (
+            state is not self._root or not all(_are_same(then, _parts_of(one)) for one, then in self._noted.values())
+        )
 
     def restored(self, saved: Any, pack: Callable[[object], bytes]) -> Any:
         """Return the state, with the content of `saved`, which is a decoded copy that nothing else refers to."""
@@ -52,12 +61,11 @@ class StateParts:
         return self._filled(self._root, saved, set())
 
     def holder_of_replaced(self, attributes: dict[str, Any]) -> str | None:
-        """Return the name of an attribute that refers to a part which `restored` had to replace."""
-        replaced, self._replaced = self._replaced, {}
-        for name, value in attributes.items() if replaced else ():
-            found = [value]
+        """Return the name of an actor's attribute that refers to a part which `restored` had to replace."""
+        for name, value in attributes.items() if self._replaced else ():
+            found = [] if name in ("context", "state") else [value]
             for one in islice(found, SEARCHED_MAX):
-                if id(one) in replaced:
+                if id(one) in self._replaced:
                     return name
                 if id(one) not in self._noted and len(found) < SEARCHED_MAX:
                     found += islice(_referents(one), SEARCHED_MAX)
@@ -65,85 +73,102 @@ class StateParts:
 
     def _filled(self, old: Any, saved: Any, seen: set[int]) -> Any:
         """Return `old`, which was at this place before the turn, with the content of `saved`; or else `saved`."""
-        kind = type(cast(object, old))
-        if kind is not type(saved) or kind in _SCALARS or id(old) in seen:
+        if old.__class__ is not saved.__class__ or not _is_composite(old) or id(old) in seen:
             return saved
         seen.add(id(old))  # an object that is in the state twice gets the content of its first place
-        if isinstance(old, _LEAVES):
+        if old.__class__ in (set, bytearray):
             return _refilled(old, saved)
-        wanted, noted = _parts_of(saved), self._noted.get(id(old))
-        if wanted is None:
-            return old if self._is_same(old, saved) else saved
-        before: Any = _parts_of(old) if noted is None else noted
-        for place in list(wanted) if isinstance(wanted, dict) else range(min(len(wanted), len(before))):
-            if type(wanted[place]) in _SCALARS or (isinstance(before, dict) and place not in before):
+        if (wanted := _parts_of(saved)) is None:
+            return old if self._is_equal(old, saved) else saved
+        is_noted = id(old) in self._noted
+        before = self._noted[id(old)][1] if is_noted else _parts_of(old)
+        for place in list(wanted) if wanted.__class__ is dict else range(min(len(wanted), len(before))):
+            if not _is_composite(wanted[place]) or (before.__class__ is dict and place not in before):
                 continue
-            part: object = before[place]
-            if noted is not None:
+            part = before[place]
+            if is_noted:
                 wanted[place] = self._filled(part, wanted[place], seen)
-            elif id(part) not in seen and self._is_same(part, wanted[place]):
+            elif id(part) not in seen and self._is_equal(part, wanted[place]):
                 seen.add(id(part))
                 wanted[place] = part
-            elif type(part) not in _SCALARS:
+            elif _is_composite(part):
                 self._replaced[id(part)] = part
         return _with_parts(old, wanted, saved)
 
-    def _is_same(self, one: object, other: object) -> bool:
+    def _is_equal(self, one: object, other: object) -> bool:
         try:
             return self._pack(one) == self._pack(other)
         except CodecError:
             return False
 
 
+def _is_composite(value: object) -> bool:
+    return type(value) not in _SCALARS
+
+
+def _values(parts: Any) -> Iterable[object]:
+    values: Iterable[object] = parts.values() if parts.__class__ is dict else parts
+    return values
+
+
+def _are_same(parts: Any, others: Any) -> bool:
+    pairs = zip(_values(parts), _values(others), strict=False)
+    return len(parts) == len(others) and all(one is other or not _is_composite(one) for one, other in pairs)
+
+
 def _parts_of(value: Any) -> Any:
     """Return the parts of a container or a record as a new list or dict; None for any other value."""
-    kind = type(cast(object, value))
-    if kind in _SCALARS:
-        return None
-    if isinstance(value, dict):
-        return dict(cast("dict[Any, Any]", value))
-    if kind is list or kind is tuple or kind is deque:
+    kind: type = value.__class__
+    if kind in _SEQUENCES:
         return list(value)
+    if issubclass(kind, dict):
+        return dict(value)
+    if (slots := _slots_of(kind)) is None:
+        return None
+    parts = dict(getattr(value, "__dict__", ()))
+    if slots:
+        parts |= {name: getattr(value, name) for name in slots if hasattr(value, name)}
+    return parts
+
+
+@functools.lru_cache(256)
+def _slots_of(kind: type) -> tuple[str, ...] | None:
+    """Return the names of a record's fields outside its ``__dict__``; None if the class is no record."""
     if not (dataclasses.is_dataclass(kind) or hasattr(kind, "__struct_fields__") or hasattr(kind, "model_fields")):
         return None
-    slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ()) if name not in _NO_FIELDS]
-    return {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
+    names: Iterable[str] = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
+    return tuple(name for name in names if name not in ("__dict__", "__weakref__"))
 
 
-_NO_FIELDS = frozenset({"__dict__", "__weakref__"})
-
-
-def _with_parts(old: Any, parts: Any, saved: Any) -> Any:
+def _with_parts(old: Any, parts: Any, saved: object) -> Any:
     """Give `old` these parts and return it. If that is impossible, return an equal value."""
-    if type(old) is tuple:
-        is_same = len(old) == len(parts) and all(a is b or type(b) in _SCALARS for a, b in zip(old, parts, strict=True))
-        return cast(object, old if is_same else tuple(parts))
-    if isinstance(old, dict | list | deque):
+    kind: type = old.__class__
+    if kind is tuple:
+        is_same = _are_same(parts, old) and all(a == b for a, b in zip(parts, old, strict=True) if type(a) in _SCALARS)
+        return old if is_same else tuple(parts)
+    if kind in _SEQUENCES or issubclass(kind, dict):
         return _refilled(old, parts)
-    attributes: dict[str, Any] | None = getattr(old, "__dict__", None)
-    in_dict: Iterable[str] = getattr(saved, "__dict__", ())
-    if attributes is not None:
-        _refilled(attributes, {name: parts.pop(name) for name in in_dict})
+    if hasattr(old, "__dict__"):
+        _refilled(vars(old), {name: parts.pop(name) for name in vars(saved)})
+    assign = setattr if hasattr(old, "__struct_fields__") else object.__setattr__
     for name, part in parts.items():
-        if getattr(old, name, _NO_FIELDS) is not part:
-            try:
-                (setattr if hasattr(old, "__struct_fields__") else object.__setattr__)(old, name, part)
-            except AttributeError:  # a frozen Struct, whose field cannot have changed
-                continue
+        if getattr(old, name, _ABSENT) is not part:
+            with contextlib.suppress(AttributeError):  # a frozen Struct, whose field cannot have changed
+                assign(old, name, part)
     return old
 
 
 def _refilled(container: Any, content: Any) -> Any:
     container.clear()
-    (container.update if isinstance(container, dict | set) else container.extend)(content)  # pyright: ignore
-    return cast(object, container)
+    (getattr(container, "extend", None) or container.update)(content)
+    return container
 
 
 def _referents(value: object) -> Iterable[object]:
     """Return what an application's object refers to, without following code, modules or the runtime."""
     if isinstance(value, FunctionType):
         return value.__closure__ or ()
-    if isinstance(value, MethodType | CellType | dict | list | tuple | deque):
+    if issubclass(type(value), _FOLLOWED):
         return gc.get_referents(value)
     if isinstance(value, type) or type(value).__module__.partition(".")[0] in ("builtins", "ringcast", "asyncio"):
         return ()

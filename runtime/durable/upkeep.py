@@ -7,6 +7,7 @@ turns. They wait a little, because the actor's next own write does most of that 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Awaitable, Callable
 from contextvars import Context
@@ -14,8 +15,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
+from ringcast.errors import CodecError, StoreError
 
 from ..activation.delivery import Delivery
+from ..activation.ownership import FENCED
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
@@ -25,6 +28,8 @@ SOON = 0.05
 
 LATER, CHECKED_BYTES_PER_SECOND = 1.0, 2 << 20
 """Seconds before the state is checked after a task's step, and the size for which that takes a second longer."""
+
+USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
 
 
 class Upkeep:
@@ -57,23 +62,61 @@ class Upkeep:
             self._timer.cancel()
         self._timer, self._due = None, math.inf
 
+    def report_loss(self, why: str) -> None:
+        """Log that a change from outside any turn is not saved."""
+        what = "the state was changed outside any turn, and that change is lost"
+        self._cell.host.log.error(what, actor=self._cell.name, reason=why, advice=USE_A_TURN)
+
+    async def finish(self) -> None:
+        """Save what is left to save, as the last thing that an activation does."""
+        cell = self._cell
+        if cell.actor is None or cell.is_stale or cell.fault is not None:
+            return
+        if cell.retiring == FENCED:
+            if cell.has_stray_change():
+                self.report_loss("its node was declared lost")
+        elif cell.has_stray_change() or (cell.outbox is not None and cell.outbox.has_delivered):
+            with contextlib.suppress(StoreError, CodecError, TypeError):  # a loss is reported
+                await cell.run_own_turn(self._tidy)
+
+    @property
+    def _has_leftovers(self) -> bool:
+        """Whether delivered messages or removed items wait to be deleted."""
+        items, outbox = self._cell.items, self._cell.outbox
+        return items is not None and (items.has_garbage or (outbox is not None and outbox.has_delivered))
+
     def _look(self) -> None:
         cell = self._cell
         self.cancel()
         if cell.actor is None or cell.retiring is not None or cell.host.ended is not None:
             return
-        if self._is_running or (cell.transaction is not None and not cell.has_leftovers):
+        if self._is_running or (cell.transaction is not None and not self._has_leftovers):
             self.later()
-        elif cell.has_leftovers or cell.has_stray_change():  # an empty turn would keep the actor from going idle
+        elif self._has_leftovers or cell.has_stray_change():  # an empty turn would keep the actor from going idle
             self._is_running = True
-            cell.host.background(self._tidy())
+            cell.host.background(self._take_turn())
+
+    async def _take_turn(self) -> None:
+        error, items = await self.run(self._tidy), self._cell.items
+        self._is_running = False
+        if items is not None and self._has_leftovers:
+            self.soon(LATER if error is not None else 0.0 if items.has_garbage else SOON)
 
     async def _tidy(self) -> None:
+        """Delete leftovers and save the state, as the work of a transaction."""
         cell = self._cell
-        error = await self.run(cell.tidy)
-        self._is_running = False
-        if cell.has_leftovers:
-            self.soon(LATER if error is not None else 0.0 if cell.open_items().has_garbage else SOON)
+        cell.require_transaction("upkeep").before = None  # a state that cannot be saved must not stay
+        is_stray = cell.snapshot() != cell.last_saved
+        try:
+            if cell.items is not None:
+                await cell.items.sweep()
+            if cell.outbox is not None:
+                cell.outbox.plan()
+            await cell.save()
+        except (StoreError, CodecError, TypeError) as error:
+            if is_stray:
+                self.report_loss(str(error))
+            raise
 
     async def run(self, work: Callable[[], Awaitable[None]]) -> str | None:
         """Run `work` as a transaction, after the messages that wait. Return why it failed; the actor does not."""

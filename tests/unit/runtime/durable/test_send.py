@@ -11,6 +11,7 @@ import pytest
 
 from ringcast import (
     Actor,
+    Call,
     CallError,
     CodecError,
     DurableActor,
@@ -18,9 +19,11 @@ from ringcast import (
     MailboxFull,
     Node,
     NodeConfig,
+    Proceed,
     StoreError,
     handler,
     props,
+    stored_list,
     testing,
     using,
 )
@@ -70,6 +73,35 @@ class Bell(Actor, name="test.SendBell"):
 
 class FarBell(Bell, name="test.FarBell", placement=Labels(bells="yes")):
     pass
+
+
+class Worker(DurableActor[int], name="test.SendWorker"):
+    log = stored_list(str)
+
+    @handler(background=True)
+    async def take(self, item: str, *, seconds: float = 0.0) -> None:
+        with contextlib.suppress(LookupError):
+            async with self.context.turn():
+                self.state += 1
+                await self._note("undone")
+                raise LookupError
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            async with self.context.turn():
+                runs.append((item, self.context.message_id))
+                await self._note(item)
+
+    async def _note(self, item: str) -> None:
+        await self.log.append(item)
+        await self.context.send(self.context.ref(Inbox, 0).take, item)
+
+    async def on_stop(self, reason: str) -> None:
+        await self.context.send(self.context.ref(Inbox, 1).take, reason)
+
+    @handler(read_only=True)
+    async def logged(self) -> list[str]:
+        return await self.log.last(9)
 
 
 class Sender(DurableActor[int], name="test.Sender", idle_after=2.0):
@@ -279,6 +311,36 @@ async def test_a_handler_that_outlasts_the_call_runs_once() -> None:
             await cluster.ref(Sender, 0).post(cluster.ref(Bell, key), key, seconds=20)
         await asyncio.sleep(25)
         assert (len(runs), total(cluster, "messages_unsent")) == (4, 0)
+
+
+@testing.simulated
+async def test_a_background_handler_is_a_target_and_sends_from_its_turns() -> None:
+    seen: list[str] = []
+
+    async def middleware(call: Call, proceed: Proceed) -> object:
+        seen.append(f"{call.actor.__name__}.{call.method}")
+        return await proceed()
+
+    async with testing.cluster(2, middleware=[middleware]) as cluster:
+        worker = cluster.ref(Worker, 0)
+        await cluster.ref(Sender, 0).post(worker, "first", "second", seconds=2)
+        await asyncio.sleep(3)
+        assert await worker.logged() == ["first"]
+        await asyncio.sleep(2)
+        assert await cluster.ref(Inbox, 0).taken() == ["first", "second"]
+        assert None not in [id for _, id in runs]
+        assert sorted(seen) == [
+            *["Inbox.take"] * 2,
+            "Inbox.taken",
+            "Sender.post",
+            "Worker.logged",
+            *["Worker.take"] * 2,
+        ]
+        assert not [entry for entry in cluster.sim.log if entry.level != "info"]
+        await cluster.node(0).stop(worker)
+        await asyncio.sleep(1)
+        assert await cluster.ref(Inbox, 1).taken() == ["stopped"]
+        assert total(cluster, "messages_unsent") == 0
 
 
 @testing.simulated

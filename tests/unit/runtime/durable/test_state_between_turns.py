@@ -52,7 +52,7 @@ class Chat:
             "set": set[str](),
         }
     )
-    many: list[list[str]] = field(default_factory=lambda: [[] for _ in range(50)])
+    many: list[list[list[str]]] = field(default_factory=lambda: [[[]] for _ in range(50)])
 
 
 PRO = Plan("pro", ["shared"])
@@ -65,7 +65,7 @@ LOGS: dict[str, Callable[[Chat], Any]] = {
     "struct": lambda chat: chat.parts["struct"].log,
     "pair": lambda chat: chat.parts["pair"][1],
     "deque": lambda chat: chat.parts["deque"],
-    "far": lambda chat: chat.many[49],
+    "far": lambda chat: chat.many[49][0],
 }
 
 
@@ -87,6 +87,8 @@ class Talk(DurableActor[Chat], name="test.AliasedTalk"):
             self._agent.history.append("undone")
             state.parts["model"].count = state.parts["struct"].count = 1
             state.parts["set"].add("undone")
+        elif how == "copies":
+            self.state = copy.deepcopy(state)
         elif how == "rebinds":
             state.log, state.plan, state.parts = [], PRO, {}
         elif how == "deletes":
@@ -106,7 +108,7 @@ async def node() -> AsyncIterator[Node]:
 async def test_an_alias_of_a_part_of_the_state_outlives_rollbacks(node: Node) -> None:
     for where, log_of in LOGS.items():
         talk, expected = node.ref(Talk, where), Chat()
-        for how in ("nothing", "rebinds", "deletes", *(["changes"] if where != "far" else [])):
+        for how in ("nothing", "copies", "rebinds", "deletes", *(["changes"] if where != "far" else [])):
             with pytest.raises(LookupError):
                 await talk.fail(how)
             await talk.say(how)
