@@ -10,6 +10,7 @@ import contextlib
 from bisect import bisect_left
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo
+from functools import partial
 from typing import Literal, get_args
 from zoneinfo import ZoneInfo
 
@@ -145,12 +146,15 @@ def _next_on_the_clock(next_after: Callable[[datetime], datetime], start: dateti
     def offset_at(seconds: int) -> int:
         return int((datetime.fromtimestamp(seconds, start.tzinfo).utcoffset() or timedelta()).total_seconds())
 
+    def differs(offset: int, seconds: int) -> bool:
+        return offset_at(seconds) != offset
+
     after = int(start.timestamp())
     while True:
         offset = offset_at(after + 1)
         match = int(next_after(datetime.fromtimestamp(after + offset, UTC)).timestamp()) - offset
         ahead = range(after + 1, min(match, after + _BETWEEN_CHANGES) + 1)
-        if offset_at(ahead[-1]) != offset:
-            after += bisect_left(ahead, True, key=lambda seconds, offset=offset: offset_at(seconds) != offset)
+        if differs(offset, ahead[-1]):
+            after += bisect_left(ahead, True, key=partial(differs, offset))
         elif (after := ahead[-1]) == match:
             return float(match)

@@ -176,8 +176,8 @@ def declared_in(cls: type) -> dict[str, Stored[Any]]:
     """
     found: dict[str, Stored[Any]] = {}
     for value in {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}.values():
-        if type(value) is Stored:
-            declared: Stored[Any] = value
+        if Stored in type(cast(object, value)).__mro__:
+            declared = cast("Stored[Any]", value)
             if found.setdefault(declared.name, declared) is not declared:
                 raise TypeError(f"class {cls.__qualname__} has two stored collections named {declared.name!r}")
     return found

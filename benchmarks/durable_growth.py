@@ -91,8 +91,9 @@ async def best(rounds: int, count: int, *operations: Operation) -> list[float]:
     return list(map(min, times))
 
 
-def show(what: str, base: float, other: float, goal: float, unit: str = "µs", scale: float = 1e6) -> None:
+def show(what: str, pair: list[float], goal: float, unit: str = "µs", scale: float = 1e6) -> None:
     """Print one row."""
+    base, other = pair
     figures = f"{other * scale:9.0f} against {base * scale:6.0f} {unit:2}"
     print(f"{what:48} {figures}  {other / base:5.2f} x  (goal: at most {goal})", flush=True)
 
@@ -120,13 +121,13 @@ async def collections(node: Node, items: int, rounds: int) -> None:
         return size
 
     size = f"{items:,} items against 100"
-    show(f"get, {size}", *await best(rounds, 20, short.get, long.get), 1.5)
-    show(f"last(50), {size}", *await best(rounds, 10, short.last, long.last), 1.5)
-    show(f"activation, {size}", *await best(rounds, 5, lambda: activate(short), lambda: activate(long)), 1.5)
+    show(f"get, {size}", await best(rounds, 20, short.get, long.get), 1.5)
+    show(f"last(50), {size}", await best(rounds, 10, short.last, long.last), 1.5)
+    show(f"activation, {size}", await best(rounds, 5, lambda: activate(short), lambda: activate(long)), 1.5)
     sizes = [min([await memory(history) for _ in range(3)]) for history in (short, long)]
-    show(f"memory, {size}", *sizes, 1.5, "B", 1)
-    show(f"append, {size}", *await best(rounds, 20, short.append, long.append), 1.5)
-    show("append against the save of a small state", *await best(rounds, 20, short.save, short.append), 1.5)
+    show(f"memory, {size}", sizes, 1.5, "B", 1)
+    show(f"append, {size}", await best(rounds, 20, short.append, long.append), 1.5)
+    show("append against the save of a small state", await best(rounds, 20, short.save, short.append), 1.5)
 
 
 async def messages(node: Node, rounds: int) -> None:
@@ -153,9 +154,9 @@ async def messages(node: Node, rounds: int) -> None:
         return lambda: asyncio.gather(*map(work, range(AT_ONCE)))
 
     saves = node.stats()["state_saves"]
-    saving, posting = await best(rounds, 1, by_all(save), by_all(post))
+    pair = await best(rounds, 1, by_all(save), by_all(post))
     each = (node.stats()["state_saves"] - saves) / (rounds * AT_ONCE * BULK) - 1
-    show(f"a sent message against a save ({each:.2f} writes)", saving / AT_ONCE / BULK, posting / AT_ONCE / BULK, 3)
+    show(f"a sent message against a save ({each:.2f} writes)", [one / AT_ONCE / BULK for one in pair], 3)
     [alone], [together] = await best(rounds, 5, process), await best(rounds, 1, by_all(process))
     print(f"processes of ten steps: {STEPS / alone:.0f} steps/s one at a time, ", end="")
     print(f"{STEPS * AT_ONCE / together:.0f} with {AT_ONCE} at once")

@@ -104,8 +104,10 @@ class Bank:
             is_right = all(cents == EACH + sum(entry.cents for entry in ledger) for cents, ledger in statements)
             for number, (source, target, cents) in enumerate(self.plan):
                 whole = [(-cents, source), (cents, target)]
-                allowed = {"done": [whole], "refused": [[]], "unanswered": [whole, []]}[self.ended[number]]
-                is_right &= sorted(booked[number]) in allowed
+                if booked[number]:
+                    is_right &= sorted(booked[number]) == whole and self.ended[number] != "refused"
+                else:
+                    is_right &= self.ended[number] != "done"
             if is_right or time.monotonic() > end:
                 return sum(cents for cents, _ in statements), is_right
             await asyncio.sleep(0.2)

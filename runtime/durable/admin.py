@@ -73,7 +73,7 @@ class StoredActor:
             return {"stored": False}
         codec = self._store.codec
         try:
-            _, state, reminders = (None, None, []) if payload is None else self._decoded(payload)
+            _, state, reminders = (None, None, list[Any]()) if payload is None else self._decoded(payload)
             for page in pages.values():
                 reminders += self._decoded(page)
             shown = {"state": state, "reminders": [_describe(Reminder.from_parts(parts)) for parts in reminders]}

@@ -45,8 +45,8 @@ class FormerKeys:
     def now(self, key: Any) -> Any:
         """Return the key that a former key stands for, and any other key unchanged."""
         self._look()
-        if type(key) is tuple:
-            return tuple(map(self.now, cast("tuple[Any, ...]", key)))
+        if key.__class__ is tuple:
+            return tuple(map(self.now, key))
         return plain_key(self._members.get(key, key))
 
     def _forms(self, key: object, classes: list[type[str]]) -> Iterator[Any]:

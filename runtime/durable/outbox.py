@@ -186,7 +186,7 @@ class Outbox:
         """Add a message to the next write; see `Context.send`."""
         cell = self._cell
         owner: Any = getattr(method, "__self__", None)
-        if hasattr(type(owner), "_as_message"):  # a queue or a topic
+        if hasattr(owner.__class__, "_as_message"):  # a queue or a topic
             (method, args), kwargs = owner._as_message(method.__name__, *args, **kwargs), {}
         elif owner is cell.actor and (own := own_message(cell.kind.actor, cell.actor, method)) is not None:
             method = getattr(cell.me, own.name)

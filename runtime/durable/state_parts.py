@@ -8,7 +8,6 @@ shared, such as a constant. Below the noted levels, an unchanged part is kept an
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import gc
 from collections import deque
@@ -118,23 +117,23 @@ def _are_same(parts: Any, others: Any) -> bool:
 
 def _parts_of(value: Any) -> Any:
     """Return the parts of a container or a record as a new list or dict; None for any other value."""
-    kind: type = value.__class__
+    kind = value.__class__
     if kind in _SEQUENCES:
         return list(value)
-    if issubclass(kind, dict):
+    if dict in kind.__mro__:
         return dict(value)
     if (slots := _slots_of(kind)) is None:
         return None
-    parts = dict(getattr(value, "__dict__", ()))
+    parts: dict[str, Any] = dict(getattr(value, "__dict__", {}))
     if slots:
         parts |= {name: getattr(value, name) for name in slots if hasattr(value, name)}
     return parts
 
 
 @functools.lru_cache(256)
-def _slots_of(kind: type) -> tuple[str, ...] | None:
+def _slots_of(kind: Any) -> tuple[str, ...] | None:
     """Return the names of a record's fields outside its ``__dict__``; None if the class is no record."""
-    if not (dataclasses.is_dataclass(kind) or hasattr(kind, "__struct_fields__") or hasattr(kind, "model_fields")):
+    if not any(hasattr(kind, mark) for mark in ("__dataclass_fields__", "__struct_fields__", "model_fields")):
         return None
     names: Iterable[str] = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
     return tuple(name for name in names if name not in ("__dict__", "__weakref__"))

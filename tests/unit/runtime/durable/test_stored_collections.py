@@ -383,4 +383,4 @@ def test_wrong_declarations_are_refused() -> None:
     wrong: list[dict[str, Any]] = [{"name": ""}, {"schema": 0}, {"migrate": 1}, {"of": "lines"}]
     for options in wrong:
         with pytest.raises(TypeError, match="takes"):
-            stored_list(**{"of": int} | options)
+            stored_list(options.pop("of", int), **options)
