@@ -7,7 +7,19 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, Backoff, CallError, ChildSpec, DurableActor, OneForAll, OneForOne, Supervisor, props, submit
+from ringcast import (
+    Actor,
+    Backoff,
+    CallError,
+    ChildSpec,
+    DurableActor,
+    OneForAll,
+    OneForOne,
+    Supervisor,
+    handler,
+    props,
+    submit,
+)
 from ringcast.runtime.node import restart
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import Place, eventually, gates, raised
@@ -22,6 +34,10 @@ class Tab(DurableActor[list[str]], name="restart.Tab"):
         if item == "stuck":
             await gates.passing("stuck")
         return self.state
+
+    @handler(background=True)
+    async def think(self) -> None:
+        await gates.passing("think")
 
 
 class Waiter(Actor, name="restart.Waiter"):
@@ -77,6 +93,14 @@ async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch:
     assert (await command(here, "Tab", "a", "--force"))[0] == 0
     assert isinstance(await raised(asyncio.ensure_future(stuck)), CallError)
     assert await behind == ["tea"]
+
+
+async def test_force_also_cancels_background_work(here: Place) -> None:
+    here.node._parts.lifecycle.patience = 600
+    thinking = submit(here.node.ref(Tab, "a").think)
+    await gates.entered("think", 30)
+    assert (await command(here, "Tab", "a", "--force"))[0] == 0
+    assert isinstance(await raised(thinking), CallError)
 
 
 async def test_a_child_restarts_alone_and_stays_supervised(place: Place) -> None:
