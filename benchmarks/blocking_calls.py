@@ -19,8 +19,7 @@ from typing import NamedTuple
 
 import uvloop
 
-from ringcast import Actor, Client, Node
-from ringcast.runtime.clients.blocking import connect
+from ringcast import Actor, Client, Node, connect
 
 GOAL = 2.0
 

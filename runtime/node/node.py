@@ -719,7 +719,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
             self._first_view.set_result(None)
 
     def _accept(self, sock: socket.socket, channel: bytes) -> None:
-        if self._state == "stopped":
+        # A client would get only errors from a node that has not joined. It tries another node, or this one again.
+        if self._state == "stopped" or (self._state == "starting" and channel == CLIENTS):
             sock.close()
             return
         parts = self._parts

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 
 COMMON = f"""
 import os
-from ringcast.runtime.clients.blocking import connect
+from ringcast import connect
 from {__name__} import Visits
 
 shop = connect(os.environ["NODE"])

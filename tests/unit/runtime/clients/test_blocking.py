@@ -22,6 +22,7 @@ import pytest
 
 from ringcast import (
     Actor,
+    BlockingClient,
     CallTimeout,
     ConfigError,
     Dns,
@@ -30,10 +31,10 @@ from ringcast import (
     NodeStopped,
     NotAllowed,
     Unreachable,
+    connect,
     handler,
     using,
 )
-from ringcast.runtime.clients.blocking import BlockingClient, connect
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, find_secret
 from tests.unit.runtime.places import new_cluster
@@ -63,6 +64,12 @@ class Cart(Actor, expose=True):
         me: Cart = self.context.me
         return me
 
+    async def request(self) -> str:
+        return request_id.get()
+
+    async def requests(self) -> AsyncIterator[str]:
+        yield request_id.get()
+
     async def each(self) -> AsyncIterator[str]:
         for item in self.items:
             yield item
@@ -91,7 +98,7 @@ def node() -> Iterator[Node]:
     """Run a node on another thread."""
     began.clear()
     ended.clear()
-    with Executor(cluster=new_cluster(), discovery=[], store="memory:") as running:
+    with Executor(cluster=new_cluster(), discovery=[], store="memory:", carry=[request_id]) as running:
         yield running.node
 
 
@@ -148,6 +155,27 @@ def test_all_threads_share_one_connection(node: Node, shop: BlockingClient) -> N
         counts = [threads.submit(shop.call, cart.add, "tea") for _ in range(400)]
     assert sorted(count.result() for count in counts) == list(range(1, 401))
     assert node.stats()["clients"] == 1
+
+
+def test_each_thread_s_context_variables_follow_its_calls(node: Node) -> None:
+    def view(number: int) -> list[str]:
+        token = request_id.set(f"request {number}")
+        answer, items = shop.call(cart.request), shop.stream(cart.requests)
+        request_id.reset(token)  # as a middleware does, before the server reads a streamed response
+        return [answer, *items, shop.call(cart.request)]
+
+    with connect(node.address, cluster=node.cluster, carry=[request_id]) as shop, ThreadPoolExecutor(4) as threads:
+        cart = shop.ref(Cart, "ann")
+        assert list(threads.map(view, range(20))) == [[f"request {n}", f"request {n}", "none"] for n in range(20)]
+
+
+def type_checkers_refuse(shop: BlockingClient) -> None:
+    """Never called: strict checkers report each of these comments if its line has no error."""
+    shop.call(shop.ref(Cart, "ann").add, 1)  # type: ignore[arg-type]
+    shop.tell(shop.ref(Cart, "ann").add)  # type: ignore[call-arg]
+    shop.call(shop.queue("mails", Mail).put, "ann")  # type: ignore[arg-type]
+    connect(timeout=1)  # type: ignore[call-arg]
+    Node(provide={Mail: Mail("ann")})  # type: ignore[dict-item]
 
 
 def test_a_stream_that_is_left_ends_at_the_actor(shop: BlockingClient) -> None:
@@ -236,7 +264,7 @@ def test_64_workers_with_one_credential_are_admitted(node: Node) -> None:
 
 PROGRAM = """
 import os, sys
-from ringcast.runtime.clients.blocking import connect
+from ringcast import connect
 
 shop = connect(sys.argv[1], cluster=sys.argv[2])
 cart = shop.ref(sys.argv[3], "ann")

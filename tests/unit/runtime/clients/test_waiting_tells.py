@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from typing import ClassVar
 
 import pytest
 
-from ringcast import Actor, Client, Node, NodeConfig, Unreachable, tell
+from ringcast import Actor, Client, Node, NodeConfig, Seeds, Unreachable, tell
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import eventually, new_cluster
 
@@ -89,3 +90,17 @@ async def test_a_client_moves_on_when_the_machine_of_its_node_loses_power() -> N
         with contextlib.suppress(Unreachable):  # the first call may be the one that finds out
             await web.ref(Slow, 1).work(0)
         assert await web.ref(Slow, 2).work(0) == 1
+
+
+async def test_a_client_waits_for_a_node_that_is_still_joining() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        seeds = [f"127.0.0.1:{probe.getsockname()[1]}"]
+    first = Node(cluster=new_cluster(), listen=seeds[0], discovery=[Seeds(seeds)], expect=2)
+    client = Client(seeds, cluster=first.cluster, connect_timeout=60)
+    starting = asyncio.gather(first.start(), client.start())
+    await eventually(lambda: any(not isinstance(one, ConnectionRefusedError) for one in client._uplink.errors.values()))
+    async with Node(cluster=first.cluster, discovery=[Seeds(seeds)], expect=2):
+        await starting
+        await client.ref(Sluice, 1).ping()
+        await client.close()
+        await first.leave()
