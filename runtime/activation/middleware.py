@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import ConfigError
 
@@ -64,8 +64,13 @@ class Call:
         return f"<call {self._cell.name}.{self.method}>"
 
 
-Proceed = Callable[[], Awaitable[Any]]
-"""Runs the rest of a call, and gives the handler's result. For a stream it gives None, after the last item."""
+class Proceed(Protocol):
+    """The second argument of a middleware, which runs the rest of the call."""
+
+    def __call__(self) -> Awaitable[Any]:
+        """Run the later middleware and the handler, and give the result. A stream gives None, after its last item."""
+        ...
+
 
 Middleware = Callable[[Call, Proceed], Awaitable[Any]]
 

@@ -20,6 +20,7 @@ from ...actors.messages import Message
 from ...actors.methods import is_binding_error
 from ..flow.queue_delay import LONG, QueueDelay
 from ..flow.refusals import crowded_out, mailbox_full
+from .delivery import Delivery
 from .envelope import Envelope, Sink
 from .mailbox import uncharge
 
@@ -182,7 +183,9 @@ def _timeout(cell: Cell, message: Message, certainty: Certainty, place: str) -> 
 
 def cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
     """Tell the caller, if there is one, that `Context.cancel` has ended its call."""
-    if (sink := envelope[3]) is not None:
+    if isinstance(sink := envelope[3], Delivery) and envelope[0].options.background:
+        sink.reply(envelope[4], None)  # otherwise its sender would deliver it again
+    elif sink is not None:
         name, method = cell.name, envelope[0].name
         what = f"{name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
         sink.fail(envelope[4], CallError(what, actor=name, method=method, node=cell.host.node_id))
