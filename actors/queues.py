@@ -82,12 +82,8 @@ class Queue(QueueWriter[T]):
 
     @property
     def try_number(self) -> int:
-        """Which try of its item the caller is running, from 1. Read it in a `take` block or a handler of `serve`.
-
-        Raises:
-            RuntimeError: If the caller is not handling an item of this queue.
-        """
-        raise NotImplementedError
+        """Which try of its item a `take` block or a handler of `serve` is running, from 1. Elsewhere it is 0."""
+        return 0
 
     @abstractmethod
     async def waiting(self) -> int:

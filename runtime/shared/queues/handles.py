@@ -115,9 +115,7 @@ class QueueHandle(Handle, Queue[T]):
     @property
     def try_number(self) -> int:
         """See `Queue`."""
-        if (number := _try_numbers.get().get(self.name)) is None:
-            raise RuntimeError(f"{self._what}: read try_number in a block of take(), or in the handler of serve()")
-        return number
+        return _try_numbers.get().get(self.name, 0)
 
     def _note_try(self, taking: Taking) -> None:
         _try_numbers.set({**_try_numbers.get(), self.name: taking.grant.tries + 1})

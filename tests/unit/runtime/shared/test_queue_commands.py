@@ -71,8 +71,7 @@ async def test_a_handler_reads_the_number_of_its_try(node: Node) -> None:
         await others.put(1)
         async with others.take():
             seen.append((mail, node.queue("mails").try_number, others.try_number))
-        with pytest.raises(RuntimeError, match="in a block of take"):
-            _ = others.try_number
+        assert others.try_number == 0
         if mail == "bad":
             raise ValueError(mail)
 
