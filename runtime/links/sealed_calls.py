@@ -169,7 +169,7 @@ class SealedReplies(ClientSink):
 
     __slots__ = ("is_told", "packed", "peer", "request")
 
-    seals: Seals
+    seals: Seals  # pyright: ignore[reportIncompatibleVariableOverride]
 
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Wrap the sink that leads to the gateway.
