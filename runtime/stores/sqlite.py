@@ -6,9 +6,7 @@ honors fsync. Network file systems are unsupported, because SQLite's locks and s
 The requests of one loop tick form a group and run in order. Requests that queue up during a commit share the next
 transaction and its fsync (*group commit*).
 
-A group normally runs on a worker thread. A small group runs *inline*, on the loop's thread, if the worker is idle and
-the disk is fast (see `commit_pace`). Only one of the two threads uses the file at a time, which preserves the order.
-Only the worker waits for other processes' locks and runs checkpoints.
+Every group runs on a worker thread, so a disk that stalls or a process that holds the lock never blocks the loop.
 
 References:
     DeWitt et al. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
@@ -24,13 +22,10 @@ import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from time import thread_time
 from typing import Any, TypeVar
 
-from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
-from .commit_pace import CommitPace
 from .interfaces import Claim, Claimed, Told, Write, Written, settle
 from .sqlite_file import CHECKPOINT, SQLiteFile
 from .sqlite_jobs import (
@@ -60,19 +55,6 @@ GROUP_MAX = 1024
 """Maximum jobs per transaction, which bounds a group's latency."""
 
 
-SINGLES_BEFORE_IMMEDIATE = 8
-"""After this many consecutive single-job groups, a job runs without waiting for the end of its tick."""
-
-PAGES = 512
-"""Maximum estimated pages in an inline commit."""
-
-SHORT_READ = 8
-"""Maximum items in a read that may run inline."""
-
-ALONE = 0.002
-"""Seconds per tick during which one row may be written inline repeatedly."""
-
-
 class SQLiteStore:
     """A `PromptStore` in an SQLite file."""
 
@@ -85,26 +67,9 @@ class SQLiteStore:
                 delays callers for this long.
         """
         self.name = f"sqlite:///{path}"
-        self.prompt = 0
-        """Number of groups that ran inline."""
         self._file = SQLiteFile(path, self.name, busy)
-        self._pace = CommitPace()
         self._pending: list[Job] = []
-        """Jobs submitted in this tick that have not run yet."""
-        self._count = 0
-        """Number of jobs in this tick, finished ones included. Consecutive writes of `_row` count as one."""
-        self._row: str | None = None
-        """The row that all jobs of this tick have written so far, if there is one."""
-        self._alone_until = 0.0
-        """Monotonic time at which repeated inline writes must yield to the loop."""
-        self._was_tried = False
-        """Whether an attempt to run the pending jobs inline has failed."""
-        self._alone = 0
-        """Number of consecutive single-job groups."""
-        self._in_flight = 0
-        """Number of jobs handed to the worker. The worker owns the file while this is nonzero."""
-        self._used = 0.0
-        """The loop's CPU time when the worker started its current jobs."""
+        """The jobs of this tick."""
         self._jobs: queue.SimpleQueue[list[Job] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop
@@ -166,11 +131,11 @@ class SQLiteStore:
 
     async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
         """See `ItemStore`."""
-        return await self._do(partial(items, id, after, limit), is_short=limit <= SHORT_READ)
+        return await self._do(partial(items, id, after, limit))
 
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore`."""
-        return await self._do(partial(find_items, id, keys), is_short=len(keys) <= SHORT_READ)
+        return await self._do(partial(find_items, id, keys))
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""
@@ -189,7 +154,7 @@ class SQLiteStore:
         while True:
             groups = self._file.groups
             done: asyncio.Future[int] = self._future()
-            self._submit(Job(partial(prune, now, size), partial(settle, done), size // 2, is_short=False))
+            self._submit(Job(partial(prune, now, size), partial(settle, done), size // 2))
             count = await done
             total += count
             if count < size:
@@ -201,17 +166,15 @@ class SQLiteStore:
         """See `Store`."""
         thread, self._thread = self._thread, None
         if thread is not None:
-            if self._pending:
-                self._hand_over(self._pending)
-                self._pending = []
+            self._hand_over()
             self._jobs.put(None)
             await self._ended
             thread.join()  # the thread is already exiting, so this returns promptly
 
-    async def _do(self, work: Callable[[sqlite3.Connection], T], *, writes: bool = False, is_short: bool = False) -> T:
-        """Run a function as a `Job`, by default on the worker thread."""
+    async def _do(self, work: Callable[[sqlite3.Connection], T], *, writes: bool = False) -> T:
+        """Run a function as a `Job`."""
         done: asyncio.Future[T] = self._future()
-        self._submit(Job(work, partial(settle, done), int(writes), is_short=is_short))
+        self._submit(Job(work, partial(settle, done), int(writes)))
         return await done
 
     def _future(self) -> asyncio.Future[Any]:
@@ -223,83 +186,15 @@ class SQLiteStore:
         return StoreError(f"{self.name} is not open", certainty=NOT_SENT)
 
     def _submit(self, job: Job) -> None:
-        """Schedule a job for the end of the tick, or run it now if recent ticks had only one job each.
-
-        Within a tick, only one row is written immediately, and for at most `ALONE` seconds. Jobs for other rows wait so
-        that they can be grouped.
-        """
+        """Schedule a job for the end of the tick."""
+        if not self._pending:
+            self._loop.call_soon(self._hand_over)
         self._pending.append(job)
-        id = job.request.id if type(job.request) is Write else None
-        if is_first := self._count == 0:
-            self._loop.call_soon(self._begin)
-            is_alone = self._alone >= SINGLES_BEFORE_IMMEDIATE
-            self._row, self._alone_until = id, monotonic() + ALONE
-        elif id is not None and id == self._row:
-            is_alone = (
-                not self._was_tried and self._alone >= SINGLES_BEFORE_IMMEDIATE and monotonic() < self._alone_until
-            )
-        else:
-            self._row = None
-            self._count += 1
-            return
-        self._count = 1
-        if is_alone:
-            self._was_tried = not self._try_inline(is_first=is_first)
 
-    def _begin(self) -> None:
-        """Run the last tick's jobs, inline or on the worker thread."""
-        self._alone = self._alone + 1 if self._count == 1 else 0
-        self._count = 0
-        was_tried, self._was_tried = self._was_tried, False
-        if not self._pending:  # the jobs have already run, or the store was closed
-            self._pace.reset_load(thread_time())
-            return
-        if was_tried or not self._try_inline():
-            group, self._pending = self._pending, []
-            self._hand_over(group)
-
-    def _try_inline(self, *, is_first: bool = True) -> bool:
-        """Try to run the pending jobs inline, and return whether they ran. `is_first` marks a tick's first group."""
-        group = self._pending
-        pace, file = self._pace, self._file
-        now = monotonic()
-        may_be = pace.may_run_inline(len(group), now, thread_time()) if is_first else pace.is_quick(now)
-        if not may_be or self._in_flight or file.pages >= CHECKPOINT:
-            return False
-        pages = 0
-        for job in group:
-            pages += job.pages
-            if not job.is_short or pages > PAGES:
-                return False
-        answers = file.try_run(group)
-        if answers is None:
-            return False
-        self._pending = []
-        self.prompt += 1
-        self._took(file.last, len(group))
-        _deliver(answers)
-        if is_first:
-            pace.reset_load(thread_time())
-        return True
-
-    def _hand_over(self, group: list[Job]) -> None:
-        if not self._in_flight:
-            self._used = thread_time()
-        self._in_flight += len(group)
-        self._jobs.put(group)
-
-    def _took(self, seconds: float, count: int) -> None:
-        if seconds:
-            self._pace.took(seconds, count, monotonic())
-
-    def _done(self, answers: list[Answer], seconds: float, count: int) -> None:
-        """Deliver results from the worker thread, which has finished `count` jobs."""
-        self._in_flight -= count
-        used, before = thread_time(), self._used
-        self._used = used
-        if used - before < seconds / 2:  # otherwise the worker was waiting for the GIL, not the disk
-            self._took(seconds, len(answers))
-        _deliver(answers)
+    def _hand_over(self) -> None:
+        if self._pending:
+            self._jobs.put(self._pending)
+            self._pending = []
 
     # ---- worker thread -----------------------------------------------------------------------------
 
@@ -328,14 +223,9 @@ class SQLiteStore:
         answers = self._file.run(group)
         if len(group) == 1 and min(group[0].pages, self._file.pages) >= CHECKPOINT:
             self._file.checkpoint()  # a bulk job waits for the checkpoint that it causes, so its next step does not
-        if self._file.pages < CHECKPOINT:
-            self._call_on_loop(self._done, answers, self._file.last, len(group))
-            return
-        self._call_on_loop(
-            self._done, answers, self._file.last, 0
-        )  # deliver results now, but keep the file for the checkpoint
-        self._file.checkpoint()
-        self._call_on_loop(self._done, [], 0.0, len(group))
+        self._call_on_loop(_deliver, answers)
+        if self._file.pages >= CHECKPOINT:
+            self._file.checkpoint()
 
     def _call_on_loop(self, what: Callable[..., None], *parts: Any) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed, so no caller is waiting

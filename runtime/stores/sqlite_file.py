@@ -66,7 +66,7 @@ _opening = threading.Lock()
 
 
 class SQLiteFile:
-    """A connection to the store's file. Any thread may use it, but only one at a time."""
+    """A connection to the store's file. Only the store's worker thread uses it."""
 
     def __init__(self, path: Path, name: str, busy: float) -> None:
         """Configure the file without opening it; see `SQLiteStore`."""
@@ -163,10 +163,6 @@ class SQLiteFile:
             return False
         return is_settled(self._connection, self.path, self._retry_busy)
 
-    def try_run(self, group: list[Job]) -> list[Answer] | None:
-        """Run a group without waiting for locks. Return None if nothing was done and `run` must retry it."""
-        return self._together(group, may_wait=False)
-
     def run(self, group: list[Job]) -> list[Answer]:
         """Run a group in one transaction, or job by job if that fails. Wait for other processes' locks."""
         answers = self._together(group)
@@ -193,27 +189,24 @@ class SQLiteFile:
             self.pages = max(self.pages, CHECKPOINT)  # force a checkpoint, since the WAL may have filled the disk
         return self.refusal(str(error) if isinstance(error, FileChanged) else f"refused: {advice(error, self.path)}")
 
-    def _together(self, group: list[Job], *, may_wait: bool = True) -> list[Answer] | None:
+    def _together(self, group: list[Job]) -> list[Answer] | None:
         """Run a group in one transaction. Return None if nothing was done and the caller must retry."""
         connection = self._connection
         if len(group) == 1 and type(row := group[0].request) is Write and not (row.replies or row.items):
-            return self._alone(group[0], row, may_wait=may_wait)
+            return self._alone(group[0], row)
         pages = sum(job.pages for job in group)
         self.last = 0.0
         began = perf_counter()
         try:
             if pages:
-                if may_wait:
-                    self._retry_busy(partial(connection.execute, "BEGIN IMMEDIATE"))
-                    began = perf_counter()  # exclude the wait for the lock
-                else:
-                    connection.execute("BEGIN IMMEDIATE")
+                self._retry_busy(partial(connection.execute, "BEGIN IMMEDIATE"))
+                began = perf_counter()  # exclude the wait for the lock
             if self._guard is not None:
                 self._guard.check()
-            answers = self._answers(group, may_wait=may_wait)
+            answers = self._answers(group)
         except Exception as error:
             self._undo()
-            if len(group) > 1 or (not may_wait and _is_busy(error)):
+            if len(group) > 1:
                 return None
             return [(group[0].callback, None, self._refused(error))]
         if pages:
@@ -230,7 +223,7 @@ class SQLiteFile:
             self.pages = SHORT_LOG if is_overestimated else self.pages + pages
         return answers
 
-    def _alone(self, job: Job, row: Write, *, may_wait: bool) -> list[Answer] | None:
+    def _alone(self, job: Job, row: Write) -> list[Answer]:
         """Write one row with an autocommit statement."""
         began = self.last = 0.0
 
@@ -242,10 +235,8 @@ class SQLiteFile:
             return write_row(row, self._connection)
 
         try:
-            written = self._retry_busy(work) if may_wait else work()
+            written = self._retry_busy(work)
         except Exception as error:
-            if not may_wait and _is_busy(error):
-                return None
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LEFT_OPEN:
                 return [self._unknown(job, f"the commit failed: {error}")]
             return [(job.callback, None, self._refused(error))]
@@ -254,7 +245,7 @@ class SQLiteFile:
         self.last = perf_counter() - began
         return [(job.callback, written, None)]
 
-    def _answers(self, group: list[Job], *, may_wait: bool) -> list[Answer]:
+    def _answers(self, group: list[Job]) -> list[Answer]:
         """Run a group's jobs in order, combining consecutive writes and consecutive claims."""
         connection = self._connection
         answers: list[Answer] = []
@@ -263,7 +254,7 @@ class SQLiteFile:
             if jobs[0].request is not None:
                 results = work(connection, [job.request for job in jobs])
             else:
-                results = [self._retry_busy(partial(work, connection)) if may_wait else work(connection) for _ in jobs]
+                results = [self._retry_busy(partial(work, connection)) for _ in jobs]
             answers += [(job.callback, result, None) for job, result in zip(jobs, results, strict=True)]
         return answers
 

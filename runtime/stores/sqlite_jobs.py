@@ -104,8 +104,6 @@ class Job:
     """Estimated WAL pages written, or 0 for a read."""
     if_unknown: Callable[[str], Any] | None = None
     """Builds the result for an unknown outcome. If None, an unknown outcome is an error."""
-    is_short: bool = True
-    """Whether the job touches only a few rows, so that it may run on the loop's thread."""
     request: Write | Claim | None = None
     """The write or claim. Consecutive ones of the same kind share their statements."""
 
@@ -141,7 +139,7 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     if write.items:
         size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
         pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
-    return Job(_write_rows, callback, pages + 3 * len(write.replies), _is_unknown, True, write)
+    return Job(_write_rows, callback, pages + 3 * len(write.replies), _is_unknown, write)
 
 
 def replying(id: str, key: str, now: float, callback: Told[bytes | None]) -> Job:

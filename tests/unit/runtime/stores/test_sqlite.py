@@ -9,7 +9,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -18,9 +17,8 @@ from benchmarks.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts,
 from benchmarks.chaos.writes import numbered as write
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write, Written
-from ringcast.runtime.stores.commit_pace import QUICK, CommitPace
 from ringcast.runtime.stores.interfaces import COMMITTED
-from ringcast.runtime.stores.sqlite import SINGLES_BEFORE_IMMEDIATE, SQLiteStore
+from ringcast.runtime.stores.sqlite import SQLiteStore
 from ringcast.runtime.stores.sqlite_file import CHECKPOINT
 
 CUTS = 1000
@@ -152,53 +150,10 @@ async def test_queued_writes_share_a_commit(tmp_path: Path) -> None:
     await store.close()
 
 
-class AlwaysInline(CommitPace):
-    """Lets every eligible group run on the loop's thread."""
-
-    def may_run_inline(self, count: int, now: float, used: float) -> bool:
-        """Return True regardless of timing."""
-        return True
-
-    def is_quick(self, now: float) -> bool:
-        """Return True regardless of timing."""
-        return True
-
-
-async def hasty(path: Path, busy: float = 10.0) -> SQLiteStore:
-    """Return a store that treats its disk as fast."""
-    store = SQLiteStore(path, busy)
-    store._pace = AlwaysInline()
+async def opened(path: Path) -> SQLiteStore:
+    store = SQLiteStore(path)
     await store.open()
     return store
-
-
-async def test_few_writes_are_committed_on_the_loop_s_thread(tmp_path: Path) -> None:
-    store = await hasty(tmp_path / "state.db")
-    ver = await claim(store, "row")
-    before = store.prompt, store.groups
-    for number in range(5):
-        assert (await store.write(write("row", ver + number, number))).outcome is Outcome.COMMITTED
-    assert (store.prompt - before[0], store.groups - before[1]) == (5, 5)
-    assert await store.reply("row", "k4", 0.0) == b"4"
-    await store.close()
-    assert numbers_in(tmp_path / "state.db") == {"row": 4}
-
-
-async def lonely(path: Path, row: str) -> tuple[SQLiteStore, int]:
-    """Return a store in which one row was written alone for some time, and its version."""
-    store = await hasty(path)
-    ver = await claim(store, row)
-    for number in range(SINGLES_BEFORE_IMMEDIATE):
-        assert (await store.write(Write(row, ver + number, os.urandom(16), 1, b"%d " % number))) is COMMITTED
-        await asyncio.sleep(0)
-    return store, ver + SINGLES_BEFORE_IMMEDIATE
-
-
-def begun(store: SQLiteStore, row: str, ver: int, number: int) -> list[Written | None]:
-    """Start a write whose outcome is appended to the list."""
-    told: list[Written | None] = []
-    store.begin(Write(row, ver, os.urandom(16), 1, b"%d " % number), lambda written, error: told.append(written))
-    return told
 
 
 def rows_in(path: Path) -> dict[str, bytes]:
@@ -210,48 +165,13 @@ def rows_in(path: Path) -> dict[str, bytes]:
         connection.close()
 
 
-async def test_a_repeated_lone_writer_commits_before_the_tick_ends(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.sqlite.ALONE", 60.0)  # however busy the machine is
-    store, ver = await lonely(tmp_path / "state.db", "row")
-    other = await claim(store, "other")
-    store._alone = SINGLES_BEFORE_IMMEDIATE
-    await asyncio.sleep(0)
-    groups = store.groups
-    told = [begun(store, "row", ver + step, 50 + step) for step in range(3)]
-    assert told == [[COMMITTED]] * 3, "each could begin only when the one before was done"
-    assert store.groups == groups + 3
-    of_another, again = begun(store, "other", other, 60), begun(store, "row", ver + 3, 53)
-    assert (of_another, again) == ([], []), "there may be more of them"
-    await asyncio.sleep(0)
-    assert (of_another, again) == ([COMMITTED], [COMMITTED])
-    assert store.groups == groups + 4, "they share a commit"
-    late = begun(store, "row", ver + 4, 54)
-    assert late == [], "the last tick had writes of two rows"
+async def test_closing_finishes_the_writes_that_were_begun(tmp_path: Path) -> None:
+    store = await opened(tmp_path / "state.db")
+    ver, told = await claim(store, "row"), list[Written | None]()
+    store.begin(Write("row", ver, os.urandom(16), 1, b"1 "), lambda written, error: told.append(written))
     await store.close()
-    assert late == [COMMITTED]
-    assert rows_in(tmp_path / "state.db") == {"row": b"54 ", "other": b"60 "}
-
-
-async def test_a_continuous_writer_lets_other_tasks_run(tmp_path: Path) -> None:
-    store, ver = await lonely(tmp_path / "state.db", "row")
-    written = 0
-
-    async def write_on() -> None:
-        nonlocal written, ver
-        while True:
-            assert (await store.write(Write("row", ver, os.urandom(16), 1, b"0 "))) is COMMITTED
-            ver, written = ver + 1, written + 1
-
-    writing = asyncio.ensure_future(write_on())
-    for _ in range(3):
-        before = written
-        await asyncio.sleep(0.001)
-        assert written > before
-    writing.cancel()
-    await asyncio.wait([writing])
-    await store.close()
+    assert told == [COMMITTED]
+    assert rows_in(tmp_path / "state.db") == {"row": b"1 "}
 
 
 async def test_a_row_that_is_gone_is_not_made_by_a_group(tmp_path: Path) -> None:
@@ -272,11 +192,10 @@ async def test_a_row_that_is_gone_is_not_made_by_a_group(tmp_path: Path) -> None
 
 
 async def test_the_thread_waits_for_other_processes_not_the_loop(tmp_path: Path) -> None:
-    store = await hasty(tmp_path / "state.db")
+    store = await opened(tmp_path / "state.db")
     ver = await claim(store, "row")
     other = sqlite3.connect(tmp_path / "state.db", isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
-    before = store.prompt
     writing = asyncio.ensure_future(store.write(write("row", ver, 1)))
     claiming = asyncio.ensure_future(claim(store, "another"))
     await asyncio.sleep(0.05)  # the loop goes on
@@ -287,37 +206,6 @@ async def test_the_thread_waits_for_other_processes_not_the_loop(tmp_path: Path)
     other.close()
     assert [(await one).outcome for one in (writing, late)] == [Outcome.COMMITTED] * 2
     await claiming
-    assert store.prompt == before
-    await store.close()
-
-
-async def test_a_disk_that_stalls_is_left_to_the_thread(tmp_path: Path) -> None:
-    store = SQLiteStore(tmp_path / "state.db")
-    await store.open()
-    ver = await claim(store, "row")
-    store._took(60.0, 1)
-    for number in range(40):
-        assert (await store.write(write("row", ver + number, number))).outcome is Outcome.COMMITTED
-    assert store.prompt == 0
-    await store.close()
-
-
-async def test_a_busy_loop_is_not_taken_for_a_slow_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The worker needs the GIL between steps, and waits 5 ms for it each time if the loop is busy."""
-    # Time the commit in processor time, so that other processes on the machine do not count.
-    monkeypatch.setattr("ringcast.runtime.stores.sqlite_file.perf_counter", time.process_time)
-    store = await hasty(tmp_path / "state.db")
-    ver = await claim(store, "row")
-    store._pace = CommitPace()
-    writing = asyncio.ensure_future(store.write(write("row", ver, 1)))
-    await asyncio.sleep(0)
-    while not writing.done():
-        end = time.thread_time() + 0.01
-        while time.thread_time() < end:
-            pass
-        await asyncio.sleep(0)
-    assert (await writing) is COMMITTED
-    assert store._pace._mean == 2 * QUICK, "what it took says nothing of the disk"
     await store.close()
 
 
@@ -368,14 +256,12 @@ async def test_a_claim_in_a_group_fences_what_comes_behind_it(tmp_path: Path) ->
     await store.close()
 
 
-async def test_checkpoints_run_on_the_thread(tmp_path: Path) -> None:
-    """SQLite must not checkpoint 1,000 pages during a commit on the loop's thread."""
-    store = await hasty(tmp_path / "state.db")
+async def test_checkpoints_keep_the_log_short(tmp_path: Path) -> None:
+    store = await opened(tmp_path / "state.db")
     ver = await claim(store, "row")
     for number in range(300):
         assert (await store.write(write("row", ver + number, number, 9000))).outcome is Outcome.COMMITTED
-    assert store._file.pages < CHECKPOINT
-    assert store.prompt > 250
+    assert await store._do(lambda _: store._file.pages) < CHECKPOINT
     assert (tmp_path / "state.db-wal").stat().st_size < 1000 * 4096
     await store.close()
     assert numbers_in(tmp_path / "state.db") == {"row": 299}
@@ -533,7 +419,7 @@ async def test_a_bulk_write_returns_after_its_own_checkpoint(tmp_path: Path) -> 
         claimed = await store.claim(Claim("row", "lineage", 1, "node"))
         assert claimed is not None
         await store.write(Write("row", claimed.ver, bytes(16), 1, payload))
-        assert store._in_flight == 0
+        assert store._file.pages == 0
         assert store._file.path.stat().st_size > len(payload)
     finally:
         await store.close()
