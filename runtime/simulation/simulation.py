@@ -26,11 +26,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import sys
 import time
 import traceback
 import warnings
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol, TypeVar
@@ -297,8 +298,7 @@ class Simulation:
         machines = [*self.machines.values(), self._story]
         for machine in machines:
             machine.kill()
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with _silence():
             for machine in machines:
                 for process in machine.former:
                     discard_tasks(process)
@@ -628,6 +628,18 @@ class Simulation:
             return f"{view.lineage}/{view.number} [{members}]"
 
         return "; ".join(f"{name}: {text(node._host.kinds.view)}" for name, node in self.nodes.items())
+
+
+@contextlib.contextmanager
+def _silence() -> Iterator[None]:
+    """Ignore warnings, and the errors of finalizers: closing a killed handler runs its ``finally`` out of place."""
+    hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            yield
+    finally:
+        sys.unraisablehook = hook
 
 
 def simulate(story: Callable[[Simulation], Coroutine[Any, Any, T]], seeds: Sequence[int], **options: Any) -> list[T]:

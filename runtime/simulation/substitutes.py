@@ -89,7 +89,10 @@ class ModuleProxy:
 
     def __getattr__(self, name: str) -> Any:
         """Return the real module's attribute."""
-        return getattr(self._real, name)
+        value = getattr(self._real, name)
+        if name.isupper():  # a constant, which no test patches
+            self.__dict__[name] = value
+        return value
 
 
 class Substitutes:

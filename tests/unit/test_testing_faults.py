@@ -19,6 +19,7 @@ from ringcast import (
     Unreachable,
     handler,
     submit,
+    tell,
 )
 from ringcast.testing import Cluster, ProcessGone, Quality, cluster, simulated
 
@@ -160,3 +161,23 @@ async def test_an_actor_can_tell_where_it_runs() -> None:
         with pytest.raises(LookupError, match="in an actor"):
             c.here()
     running.clear()
+
+
+class Tidy(Actor):
+    async def work(self) -> None:
+        await self._work()
+
+    async def _work(self) -> None:
+        try:
+            await asyncio.sleep(100)
+        finally:
+            await asyncio.sleep(1)
+            raise AssertionError("the handler of a killed process went on")
+
+
+@simulated
+async def test_a_killed_handler_that_awaits_in_its_finally_causes_no_warning() -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        await tell(c.ref(Tidy, 1).work)
+        await asyncio.sleep(1)
+        await c.kill(0)
