@@ -226,6 +226,17 @@ async def stop_hook_runs_early(real: Method, actor: actors.Plain, *args: Any) ->
     return await real(actor, *args)
 
 
+def without(option: str) -> Wrapper:
+    def start(real: Method, cluster: Cluster, node: object, **options: Any) -> Any:
+        return real(cluster, node, **options | {option: []})
+
+    return start
+
+
+bug("carry", "asks carry", around(Cluster, "start"))(without("carry"))
+bug("middleware", "asks middleware", around(Cluster, "start"))(without("middleware"))
+
+
 @bug("stream:gap", "streams", STREAMS)
 async def item_is_skipped(real: Method, *args: Any) -> AsyncIterator[Any]:
     async with contextlib.aclosing(real(*args)) as items:
@@ -330,6 +341,27 @@ async def providers_close_before_the_actors(real: Method, node: Node) -> None:
     with contextlib.suppress(LookupError, ConfigError):
         node.provided(actors.Tool).is_open = False
     await real(node)
+
+
+@bug("resource", "asks enter", around(Context, "enter"))
+async def manager_exits_in_another_task(real: Method, context: Context, manager: Any) -> None:
+    stack = await real(context, contextlib.AsyncExitStack())
+    await manager.__aenter__()
+    stack.push_async_callback(lambda: asyncio.create_task(manager.__aexit__(None, None, None)))
+
+
+@bug("background-turn-lost", "background", around(Context, "turn"))
+@contextlib.asynccontextmanager
+async def turn_is_rolled_back(real: Method, context: Context) -> AsyncIterator[None]:
+    with contextlib.suppress(KeyError):
+        async with real(context):
+            yield
+            raise KeyError
+
+
+@bug("interrupt", "background", around(Context, "cancel"))
+def nothing_is_cancelled(*args: Any) -> int:
+    return 0
 
 
 # ---- supervision ---------------------------------------------------------------------------------------------

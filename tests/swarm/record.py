@@ -48,6 +48,8 @@ class Life:
     beat: float = 0.0
     """When its timer last fired."""
     dependency_fault: str = ""
+    resource: str = ""
+    """What has become of the context manager that it has entered."""
 
     def __repr__(self) -> str:
         return f"<on {self.process} from {self.born:.4f} to {self.stopped and round(self.stopped, 4)}>"
@@ -64,6 +66,7 @@ class Run(NamedTuple):
     is_alone: bool
     """Whether nothing ran in the activation that should have excluded it."""
     is_after_stop: bool
+    carried: int | None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -114,6 +117,8 @@ class Call(Operation):
     generators: list[str] = field(default_factory=list[str])
     """The processes in which its stream's generator is open."""
     passed_on: int = 0
+    wrapped: int = 0
+    """How often the middleware has seen it."""
     runs: list[Run] = field(default_factory=list[Run])
 
     @property
@@ -221,11 +226,26 @@ class LongWork(Operation):
 
     key: int
     seconds: float
-    is_stream: bool
+    way: str
+    """The handler is a "turn", a read_only "stream", or runs in the "background"."""
     life: Life | None = None
     began: float | None = None
     stopped: float | None = None
     is_complete: bool = False
+
+
+@dataclass(eq=False, kw_only=True)
+class Answer(Operation):
+    """A background call, which saves a mark in a turn before it waits, and another afterwards."""
+
+    key: int
+    seconds: float
+    is_stream: bool
+    life: Life | None = None
+    is_waiting: bool = False
+    is_interrupted: bool = False
+    is_complete: bool = False
+    has_shared_a_turn: bool = False
 
 
 class Fault(NamedTuple):
@@ -244,6 +264,7 @@ class Survey:
     slowed: list[str] = field(default_factory=list[str])
     gauges: dict[str, float] = field(default_factory=dict[str, float])
     books: dict[Name, tuple[list[int], list[int]]] = field(default_factory=dict[Name, tuple[list[int], list[int]]])
+    marks: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
     waiting: int = 0
     lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     statements: dict[int, Statement] = field(default_factory=dict[int, Statement])
@@ -295,6 +316,7 @@ class Record:
         self.holds: list[Hold] = []
 
         self.transfers: dict[int, Transfer] = {}
+        self.answers: dict[int, Answer] = {}
         self.edits: list[Edit] = []
         self.long_work: dict[int, LongWork] = {}
 

@@ -13,7 +13,7 @@ from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
 from .record import record
-from .workload import accounts, actors, calls, long_work, supervision
+from .workload import accounts, actors, calls, chats, long_work, supervision
 from .workload.load import start_load
 from .workload.operations import TIMEOUT
 from .workload.survey import survey
@@ -23,7 +23,7 @@ LOAD = 12.0
 
 REST_MAX = 90.0
 LIMIT = 600.0
-HOSTS = [module.__name__ for module in (accounts, actors, calls, long_work)]
+HOSTS = [module.__name__ for module in (accounts, actors, calls, chats, long_work)]
 
 Verdict = dict[str, list[str]]
 """The evidence of each kind of violation."""
@@ -38,7 +38,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             verdict.setdefault(violation.kind, []).append(str(violation.evidence))
 
     async def story() -> None:
-        async with cluster(0, config=_config(), hosts=HOSTS, provide=_providers()) as c:
+        async with cluster(0, config=_config(), hosts=HOSTS, **_options()) as c:
             record.cluster = c
             await _start(c)
             await _load(c, seconds)
@@ -56,8 +56,12 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
     return verdict
 
 
-def _providers() -> dict[Any, Any]:
-    return {actors.Tool: actors.open_tool} if "provided" in record.on else {}
+def _options() -> dict[str, Any]:
+    return {
+        "provide": {actors.Tool: actors.open_tool} if "provided" in record.on else {},
+        "carry": [actors.call_id] if "carry" in record.on else [],
+        "middleware": [actors.count_runs] if "middleware" in record.on else [],
+    }
 
 
 async def _start(c: Cluster) -> None:
@@ -93,7 +97,7 @@ async def _load(c: Cluster, seconds: float) -> None:
     for node in c.nodes:
         await node.run(start_load)
     if "clients" in record.on:
-        client = await c.client(ask_timeout=TIMEOUT)
+        client = await c.client(ask_timeout=TIMEOUT, carry=_options()["carry"])
         await client.run(start_load)
     await Faults(c, seconds).run()
     record.is_loading = False
@@ -117,7 +121,7 @@ async def _rest(c: Cluster) -> None:
         is_waiting = any(count and process not in record.gone for (process, _), count in record.unfinished.items())
         return is_waiting or c.now < record.last_work + quiet
 
-    await asyncio.sleep(TIMEOUT)
+    record.worked()
     while is_busy() and c.now < end:  # noqa: ASYNC110
         await asyncio.sleep(1)
     await c.settled()

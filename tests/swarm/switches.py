@@ -45,6 +45,10 @@ FEATURES = {
     "provided": 0.3,  # one node lacks a dependency
     "callers": 0.2,  # one node hosts nothing, and does not vote
     "long": 0.35,  # work with a timeout of its own
+    "background": 0.35,  # handlers, with context.turn and context.cancel
+    "enter": 0.3,  # activations hold a context manager
+    "carry": 0.3,
+    "middleware": 0.3,
 }
 """The probability of each feature."""
 

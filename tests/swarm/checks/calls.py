@@ -23,10 +23,14 @@ def runs() -> Iterator[Violation]:
                 yield Violation("payload", call)
             if not run.is_alone:
                 yield Violation("turns-overlap", call)
+            if "carry" in record.on and run.carried != call.id:
+                yield Violation("carry", call)
             if run.is_after_stop and not call.is_beside:
                 yield Violation("turn-after-stop", call)
         if len(call.runs) > 1 and call.how != "read" and not call.has_key:
             yield Violation(f"ran-twice:{call.how}", call)
+        if "middleware" in record.on and call.wrapped != len(call.runs):
+            yield Violation("middleware", call)
         is_remembered = call.has_key and not call.target.is_durable and not call.fails
         if is_remembered and len({run.life for run in call.runs}) < len(call.runs):
             yield Violation("key-ran-twice", call)
@@ -91,10 +95,15 @@ def order() -> Iterator[Violation]:
 def tells() -> Iterator[Violation]:
     if record.was_harsh:
         return
-    lost = [call for call in record.calls.values() if call.how == "tell" and call.is_ok and not call.runs]
-    letters = sum(1 for kept in record.letters for _ in kept)
-    if len(lost) > letters:
-        yield Violation("tell-vanished", f"{len(lost)} lost, {letters} dead letters; the last: {lost[-1]}")
+    lost: defaultdict[Name, list[Call]] = defaultdict(list)
+    for call in record.calls.values():
+        if call.how == "tell" and call.is_ok and not call.runs:
+            lost[call.target].append(call)
+    letters = Counter(letter.actor for kept in record.letters for letter in kept if letter.method == "work")
+    for (kind, key), calls in lost.items():
+        count = sum(count for actor, count in letters.items() if actor.endswith((f":{kind}[{key}]", f"/{key})")))
+        if len(calls) > count:
+            yield Violation("tell-vanished", f"{len(calls)} lost, {count} dead letters; the last: {calls[-1]}")
 
 
 def saves() -> Iterator[Violation]:

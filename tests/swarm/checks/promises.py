@@ -21,6 +21,8 @@ PROMISES = {
     "tell-vanished": "A dropped tell is a dead letter, unless it was lost with a node.",
     "turns-overlap": "A turn runs alone; read_only ones run only beside each other.",
     "turn-after-stop": "No handler starts after on_stop.",
+    "carry": "A carried variable has its sender's value in the handler.",
+    "middleware": "Middleware runs once around each handler.",
     "stream": "A stream gives all its items in order, or raises.",
     "generator-left-open": "A stream that has ended has its generator closed.",
     # durable state
@@ -42,6 +44,9 @@ PROMISES = {
     "two-activations": "One activation of an actor acts at a time.",
     "work-cut-short": "A join or a leave does not cut work short that is within its handler's timeout.",
     "dependency": "An actor runs where its dependencies are provided, and only while they are open.",
+    "resource": "What an activation has entered exits when it ends, after on_stop and in the same task.",
+    "background-turn-lost": "A background call's turns are saved, also the one in its `finally` after an interruption.",
+    "interrupt": "context.cancel ends the running calls, and their callers get a CallError.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
     "watcher-not-told": "A watcher learns that the actor has ended.",

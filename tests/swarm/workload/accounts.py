@@ -116,7 +116,7 @@ class Archive(DurableActor[Model], name="swarm.Archive", idle_after=0.5, supervi
         return found
 
     @handler(read_only=True)
-    async def read(self) -> tuple[Contents, Contents]:
+    async def contents(self) -> tuple[Contents, Contents]:
         return await self._both()
 
     async def _step(self, id: int, step: str) -> None:
@@ -163,4 +163,4 @@ async def edit(node: Node, rng: Random) -> None:
     record.edits.append(made := Edit(key=rng.choice(ARCHIVES), steps=steps))
     archive, fails = node.ref(Archive, made.key), rng.random() < 0.15
     with attempt(made, Planned, PlannedFatal):
-        made.expected, made.found = await (archive.edit(made.id, steps, fails) if steps else archive.read())
+        made.expected, made.found = await (archive.edit(made.id, steps, fails) if steps else archive.contents())

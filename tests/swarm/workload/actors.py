@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -14,6 +15,7 @@ from ringcast import (
     Actor,
     At,
     Backoff,
+    Call,
     ChildSpec,
     Context,
     DurableActor,
@@ -21,6 +23,7 @@ from ringcast import (
     Fatal,
     OneForAll,
     OneForOne,
+    Proceed,
     RestForOne,
     Supervisor,
     handler,
@@ -46,6 +49,25 @@ class PlannedFatal(Fatal):
     """The same, and it fails the actor."""
 
 
+call_id: ContextVar[int | None] = ContextVar("call_id", default=None)
+
+
+async def count_runs(call: Call, proceed: Proceed) -> Any:
+    """The nodes' middleware."""
+    if call.method in ("work", "work_until_cancelled", "read", "feed", "hold"):
+        record.calls[call.args[0]].wrapped += 1
+    return await proceed()
+
+
+@asynccontextmanager
+async def _resource(life: Life) -> AsyncIterator[None]:
+    task, life.resource = asyncio.current_task(), "still entered"
+    try:
+        yield
+    finally:
+        life.resource = "exited" if asyncio.current_task() is task else "exited in another task"
+
+
 class Recording:
     """The hooks and handlers that plain and durable actors share."""
 
@@ -55,11 +77,15 @@ class Recording:
     async def on_start(self) -> None:
         self._life = Life(Name(type(self).__name__, self.context.key), record.here(), record.now)
         record.lives.append(self._life)
+        if "enter" in record.on:
+            await self.context.enter(_resource(self._life))
         if "hooks" in record.on:
             await asyncio.sleep(0.03)
 
     async def on_stop(self, reason: str) -> None:
         self._life.stopped = record.now
+        if self._life.resource == "exited":
+            self._life.resource = "exited before on_stop"
         if "hooks" in record.on:
             await asyncio.sleep(0.1)
 
@@ -111,7 +137,7 @@ class Recording:
     def _ran(self, id: int, payload: bytes, *, is_alone: bool) -> None:
         call, life = record.calls[id], self._life
         is_intact, is_after_stop = payload == call.payload, life.stopped is not None
-        call.runs.append(Run(next(record.steps), record.now, life, is_intact, is_alone, is_after_stop))
+        call.runs.append(Run(next(record.steps), record.now, life, is_intact, is_alone, is_after_stop, call_id.get()))
         record.worked()
 
     async def _turn(self, id: int, seconds: float, payload: bytes) -> Reply:
@@ -202,6 +228,8 @@ class Book:
 
     worked: list[int] = field(default_factory=list[int])
     reminded: list[int] = field(default_factory=list[int])
+    marks: list[str] = field(default_factory=list[str])
+    """What the turns of background calls have saved."""
 
 
 class Saved(Recording, DurableActor[Book], supervision=TIRELESS):
@@ -267,8 +295,3 @@ class Top(Supervisor, supervision=TIRELESS):
 
 
 LEAVES = ("top0", "all0", "all1", "rest0", "rest1")
-
-KEYED: dict[str, type[Plain | Saved]] = {
-    cls.__name__: cls
-    for cls in (Plain, Tiny, Sleepy, Needy, Watched, Watcher, Saved, SavedTiny, SavedSleepy, SavedWatched, SavedWatcher)
-}

@@ -11,10 +11,14 @@ from typing import Any
 from ringcast import Client, Context, Node, tell, using
 
 from ..record import Call, How, Name, record
-from .actors import KEYED, LEAVES, Plain, Planned, PlannedFatal
+from . import actors
+from .actors import LEAVES, Plain, Planned, PlannedFatal, call_id
+from .chats import SavedChat
 from .operations import ERRORS, TIMEOUT, attempt
 
 Origin = Node | Client | Context
+
+CLASSES: dict[str, Any] = vars(actors) | {"SavedChat": SavedChat}
 
 
 class Relay(Plain):
@@ -31,7 +35,7 @@ def choose_targets() -> None:
     on = record.on
     kinds = ["Plain", *["Tiny"] * ("tiny" in on), *["Sleepy"] * ("idle" in on)]
     kinds += [f"Saved{kind.removeprefix('Plain')}" for kind in kinds if "durable" in on]
-    kinds += ["Needy"] * ("provided" in on)
+    kinds += ["Needy"] * ("provided" in on) + ["SavedChat"] * ("background" in on)
     record.targets = [Name(kind, key) for kind in kinds for key in range(2)]
     record.targets += [Name("Child", name) for name in LEAVES if "trees" in on]
     hows: list[How] = ["ask", "ask", "tell", "tell", "read", "stream"]
@@ -42,7 +46,7 @@ def ref_of(origin: Origin, name: Name) -> Any:
     """Return a ref, or None for a child that this process has not found yet."""
     if name.kind == "Child":
         return record.tree.get((record.here(), str(name.key)))
-    return origin.ref(KEYED[name.kind], name.key)
+    return origin.ref(CLASSES[name.kind], name.key)
 
 
 async def few(origin: Node | Client, rng: Random) -> None:
@@ -95,6 +99,8 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
         reminds=maybe("reminders", 0.02 if burst else 0.3),
     )
     record.calls[call.id] = call
+    if "carry" in record.on:
+        call_id.set(call.id)
     if call.timeout != TIMEOUT:
         ref = using(ref, timeout=call.timeout)
     if call.has_key:

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, long_work, shared, supervision
+from . import accounts, calls, chats, long_work, shared, supervision
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -30,6 +30,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("transfers", accounts.transfer, 1.2),
     ("collections", accounts.edit, 2.0),
     ("long", long_work.long_work, 0.4),
+    ("background", chats.chat, 1.0),
 ]
 """The switch of each activity, and how often a process starts it in a second."""
 

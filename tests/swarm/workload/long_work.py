@@ -13,6 +13,7 @@ from .actors import Plain
 from .operations import attempt
 
 LIMIT = 20.0
+WAYS = ("turn", "stream", "background")
 
 
 class Renderer(Plain):
@@ -26,6 +27,10 @@ class Renderer(Plain):
         await self._labour(id)
         yield 1
 
+    @handler(timeout=LIMIT, background=True)
+    async def export(self, id: int) -> None:
+        await self._labour(id)
+
     async def _labour(self, id: int) -> None:
         work = record.long_work[id]
         work.life, work.began = self._life, record.now
@@ -38,12 +43,12 @@ class Renderer(Plain):
 
 
 async def long_work(node: Node, rng: Random) -> None:
-    work = LongWork(key=rng.randrange(12), seconds=rng.choice([2.5, 4.0, 6.0]), is_stream=rng.random() < 0.4)
+    work = LongWork(key=rng.randrange(12), seconds=rng.choice([2.5, 4.0, 6.0]), way=rng.choice(WAYS))
     record.long_work[work.id] = work
     renderer = node.ref(Renderer, work.key)
     with attempt(work):
-        if work.is_stream:
+        if work.way == "stream":
             async for _ in renderer.preview(work.id):
                 pass
         else:
-            await renderer.render(work.id)
+            await (renderer.render if work.way == "turn" else renderer.export)(work.id)

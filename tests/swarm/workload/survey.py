@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, shared
+from . import accounts, chats, shared
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -95,6 +95,9 @@ async def _read(node: Node) -> None:
         if target.is_durable:
             with _asking(target):
                 found.books[target] = await ref_of(node, target).book()
+    for key in chats.CHATS if "background" in record.on else ():
+        with _asking("a chat"):
+            found.marks[key] = await node.ref(chats.SavedChat, key).marks()
     if "queues" in record.on:
         with _asking("the queue"):
             found.waiting = await shared.jobs(node).waiting()
