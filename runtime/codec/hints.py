@@ -73,7 +73,7 @@ def classes_in(hints: Iterable[object]) -> frozenset[type]:
 
 
 def _is_record(cls: type) -> bool:
-    markers = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__", "_fields", "__required_keys__")
+    markers = ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__", "_fields", "__required_keys__")
     return any(hasattr(cls, marker) for marker in markers) and not hasattr(cls, "__class_options__")
 
 
