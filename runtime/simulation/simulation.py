@@ -633,7 +633,10 @@ class Simulation:
 @contextlib.contextmanager
 def _silence() -> Iterator[None]:
     """Ignore warnings, and the errors of finalizers: closing a killed handler runs its ``finally`` out of place."""
-    hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
+
+    def ignore(unraisable: object) -> None: ...
+
+    hook, sys.unraisablehook = sys.unraisablehook, ignore
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")

@@ -319,7 +319,7 @@ async def message_is_a_plain_ask(real: Method, context: Context, method: Method,
 
 @bug("collection", "collections", in_store)
 async def items_are_not_deleted(real: Method, store: MemoryStore, write: Write) -> Any:
-    return await real(store, write._replace(items=[item for item in write.items if item[1] is not None]))
+    return await real(store, write._replace(items=tuple(item for item in write.items if item[1] is not None)))
 
 
 # ---- activations ---------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from random import Random
 from typing import Literal, NamedTuple
@@ -278,6 +278,7 @@ class Record:
     """The record of the run that is being played."""
 
     cluster: Cluster
+    ids: Iterator[int]
 
     def begin(self, seed: int, on: frozenset[str]) -> None:
         """Forget the last run."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -19,9 +22,8 @@ from ringcast import (
     Unreachable,
     handler,
     submit,
-    tell,
 )
-from ringcast.testing import Cluster, ProcessGone, Quality, cluster, simulated
+from ringcast.testing import Cluster, ProcessGone, Quality, cluster, run, simulated
 
 HOSTS = [__name__]
 running: list[Cluster] = []
@@ -164,20 +166,27 @@ async def test_an_actor_can_tell_where_it_runs() -> None:
 
 
 class Tidy(Actor):
-    async def work(self) -> None:
-        await self._work()
+    @handler(background=True)
+    async def words(self) -> AsyncIterator[str]:
+        yield "first"
+        await self._go_on()
 
-    async def _work(self) -> None:
+    async def _go_on(self) -> None:
         try:
             await asyncio.sleep(100)
         finally:
-            await asyncio.sleep(1)
-            raise AssertionError("the handler of a killed process went on")
+            async with self.context.turn():
+                pass
 
 
-@simulated
-async def test_a_killed_handler_that_awaits_in_its_finally_causes_no_warning() -> None:
-    async with cluster(1, hosts=HOSTS) as c:
-        await tell(c.ref(Tidy, 1).work)
-        await asyncio.sleep(1)
-        await c.kill(0)
+def test_a_killed_stream_with_a_turn_in_its_finally_causes_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with cluster(1, hosts=HOSTS) as c:
+            await anext(c.ref(Tidy, 1).words())
+            await c.kill(0)
+
+    ignored: list[object] = []
+    monkeypatch.setattr(sys, "unraisablehook", ignored.append)
+    run(main)
+    gc.collect()
+    assert ignored == []
