@@ -35,12 +35,13 @@ from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ...security.tunnel import Tunnel
 from ..activation.carry import MARK
-from ..links.calls import Call, cannot_travel, unencodable
+from ..links.calls import Call, Parcel, cannot_travel, unencodable
 from ..links.link import Link
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.frames import framed
+from .call_frame import without_carried
 
 if TYPE_CHECKING:
     from ...actors.turn import ChainEntry
@@ -116,9 +117,19 @@ class GatewayLink(Link):
             sealed = codec.pack([list(args), kwargs or {}])
         except CodecError:
             raise cannot_travel(codec, route, message, args, kwargs or {}) from None
-        carried = [trace.partition(MARK)[2]] if trace and self.takes_carried else []
+        carried = [trace.partition(MARK)[2]] if trace else []
         names = message.class_name, message.name
         return self.pack_parts([wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried])
+
+    def send(self, message: Message, frame: bytes) -> None:
+        """Send a call. It may have been packed before it was known which node would get it."""
+        super().send(message, frame if self.takes_carried else without_carried(frame))
+
+    def send_bulk(self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False) -> None:
+        """Send a large call; see `send`."""
+        if not self.takes_carried:
+            parcel.frame = without_carried(parcel.frame)
+        super().send_bulk(parcel, route, may_be_held=may_be_held)
 
     def say_bye(self) -> None:
         """Tell the node that no more calls follow. It confirms the last tells before it closes the connection."""
