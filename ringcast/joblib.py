@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
+import warnings
 from collections import deque
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
@@ -24,6 +25,8 @@ from .errors import ConfigError
 from .runtime.tasks.arrays import ArraySharing
 from .runtime.tasks.dispatcher import refuse_on_loop
 from .runtime.tasks.executor import TaskExecutor, TaskFuture, innermost_executor
+from .runtime.tasks.groups import Workers, checked_workers, make_group
+from .runtime.tasks.jobs import TaskOptions
 from .runtime.tasks.worker_main import WorkerMain
 
 try:
@@ -40,19 +43,33 @@ _Callback = Callable[[Future[Any]], object]
 _SIGNAL_SECONDS = 0.25
 """How often a waiting caller wakes up to handle a Ctrl-C that was delivered to another thread."""
 
+_OPTIONS = {"initializer", "initargs", "maxtasksperchild", "max_nbytes", "mmap_mode"}
+_ALWAYS_PASSED = {"temp_folder", "prefer", "require", "verbose", "context"}
+"""The options that have an effect, and those that `Parallel` passes whether or not the application has set them."""
+
 
 class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     """The backend behind ``joblib.parallel_config(backend="ringcast")``. Only joblib calls its methods."""
 
     default_n_jobs = -1
-    supports_retrieve_callback = True
+    supports_retrieve_callback = supports_inner_max_num_threads = True
     supports_sharedmem = uses_threads = False
 
-    def __init__(self, executor: TaskExecutor | None = None, nesting_level: int | None = None) -> None:
-        """Use `executor`, or by default the innermost one that is open when a `Parallel` is called."""
+    def __init__(
+        self,
+        executor: TaskExecutor | None = None,
+        nesting_level: int | None = None,
+        inner_max_num_threads: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Use `executor`, or by default the innermost one that is open when a `Parallel` is called.
+
+        `inner_max_num_threads` is the slots of each batch. `options` are defaults for those of a `Parallel`.
+        """
         if executor is not None and not isinstance(executor, TaskExecutor):
             raise ConfigError(f"executor={executor!r}: it takes a ringcast.Executor or the result of node.executor()")
-        super().__init__(nesting_level=nesting_level)
+        super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
+        self._defaults = options
         self.parallel: Any = None
         self._given = executor
         self._call: _Call | None = None
@@ -63,7 +80,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs == 1 or WorkerMain.is_this_process:
             return 1
-        slots = self._executor().slots
+        slots = self._executor()._width
         if n_jobs is None or n_jobs == -1:
             return max(slots, 2)  # with 1, joblib would compute in this process and not on the node that has the slot
         return n_jobs if n_jobs > 0 else max(slots + 1 + n_jobs, 1)
@@ -71,9 +88,14 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def configure(self, n_jobs: int | None = -1, parallel: Any = None, **options: Any) -> int:
         """Give each `Parallel` its own backend, so that one that fails does not cancel the others in the block."""
         if self.parallel is not parallel:
-            own = RingcastBackend(self._given, self.nesting_level)
+            own = RingcastBackend(self._given, self.nesting_level, self.inner_max_num_threads, **self._defaults)
             own.parallel = parallel
             raise FallbackToBackend(own)
+        options = self._defaults | options
+        if ignored := sorted(options.keys() - _OPTIONS - _ALWAYS_PASSED):
+            warnings.warn(f"joblib's backend 'ringcast' ignores {', '.join(ignored)}", stacklevel=2)
+        setup = options.get("initializer"), options.get("initargs", ()), options.get("maxtasksperchild")
+        self._workers = checked_workers(None, *setup)
         count, limit = self.effective_n_jobs(n_jobs), options.get("max_nbytes")
         if count > 1 and options.get("mmap_mode") in ("r+", "w+"):
             raise ConfigError(
@@ -91,7 +113,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Begin a call of the `Parallel`."""
         executor = self._executor()
         refuse_on_loop(executor._dispatcher, "joblib.Parallel", "`await asyncio.to_thread(…)`")
-        self._call = _Call(executor, self._shared_bytes, self._at_once, self._has_failed)
+        self._call = _Call(executor, self._task_options(executor), self._shared_bytes, self._at_once, self._has_failed)
 
     def submit(self, func: _Batch, callback: _Callback) -> None:
         """Run a batch, and pass its finished future to `callback`."""
@@ -123,6 +145,18 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Forget the batch size. The executor stays open."""
         self.reset_batch_stats()
 
+    def _task_options(self, executor: TaskExecutor) -> TaskOptions:
+        options, dispatcher = executor._options_for(run_batch), executor._dispatcher
+        if self.inner_max_num_threads is not None:  # it is an upper limit, so tasks must not wait for a larger node
+            options = options._replace(slots=max(1, min(self.inner_max_num_threads, dispatcher.most_slots)))
+        if self._workers != Workers():
+            outer, inner = executor._workers, self._workers
+            both = Workers(outer.most, outer.calls + inner.calls, inner.tasks_each or outer.tasks_each)
+            group = make_group(dispatcher.packing, both, is_reused=True)
+            group.quota = group.quota if options.group is None else options.group.quota
+            options = options._replace(group=group)
+        return options
+
     def _has_failed(self) -> bool:
         """Return whether a task or the input has raised. A joblib without this flag is left to poll."""
         return getattr(self.parallel, "_aborting", True)
@@ -144,9 +178,15 @@ class _Call:
     """
 
     def __init__(
-        self, executor: TaskExecutor, shared_bytes: float, at_once: float, has_failed: Callable[[], bool]
+        self,
+        executor: TaskExecutor,
+        options: TaskOptions,
+        shared_bytes: float,
+        at_once: float,
+        has_failed: Callable[[], bool],
     ) -> None:
         self._executor, self._at_once, self._has_failed = executor, at_once, has_failed
+        self._options = options
         self._sharing = ArraySharing(shared_bytes, executor.put)
         self._finished: SimpleQueue[Future[Any] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
@@ -189,7 +229,7 @@ class _Call:
                 batch, callback = self._waiting.popleft()
                 future: Future[Any]
                 try:
-                    future = self._executor.submit(run_batch, self._sharing, batch)
+                    future = self._executor._submit(run_batch, (self._sharing, batch), {}, self._options)
                 except Exception as error:  # raised on the callback thread, it would leave joblib waiting
                     future = Future()
                     future.set_exception(error)

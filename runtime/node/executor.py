@@ -6,15 +6,22 @@ import asyncio
 import atexit
 import concurrent.futures
 import os
+import sys
 import threading
-from types import TracebackType
+from collections.abc import Callable, Iterable
 from typing import Any
+
+from ringcast.logger import get_logger
 
 from ..run import run_on_new_loop
 from ..tasks.dispatcher import Dispatcher, refuse_on_loop
 from ..tasks.executor import TaskExecutor
+from ..tasks.groups import checked_workers
 from ..tasks.options import OPTIONS
 from .node import Node
+
+QUIET_SECONDS = 2.0
+"""How long the end of a program waits for tasks before it says so."""
 
 
 class Executor(TaskExecutor):
@@ -30,15 +37,31 @@ class Executor(TaskExecutor):
         ```
     """
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(
+        self,
+        max_workers: int | None = None,
+        mp_context: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        *,
+        max_tasks_per_child: int | None = None,
+        **options: Any,
+    ) -> None:
         """Start the node, and return when it is a member.
 
         Args:
+            max_workers: How many tasks run at once in the whole cluster; by default one for each slot. If the cluster
+                has fewer slots, this node adds the rest, unless `NodeConfig.task_slots` is set.
+            mp_context: Accepted for programs written for `ProcessPoolExecutor`. Workers always start as new processes.
+            initializer: Called in each worker before its first task. Such workers serve only this executor.
+            initargs: The arguments of `initializer`.
+            max_tasks_per_child: After this many tasks, a worker is replaced.
             options: Arguments of `Node` and of `Node.tasks`.
 
         Raises:
             ConfigError: If an option is unknown or invalid.
         """
+        self._workers = checked_workers(max_workers, initializer, initargs, max_tasks_per_child)
         for_tasks = {name: options.pop(name) for name in OPTIONS if name in options}
         self.node = Node(**options)
         tasks = self.node.tasks(**for_tasks)
@@ -48,7 +71,7 @@ class Executor(TaskExecutor):
         self._thread = threading.Thread(target=self._run, args=(started,), name="ringcast-executor", daemon=True)
         self._thread.start()
         try:
-            super().__init__(started.result(), tasks._options_for)
+            super().__init__(started.result(), tasks._options_for, self._workers)
         except BaseException:
             self._leave()
             raise
@@ -60,14 +83,6 @@ class Executor(TaskExecutor):
         if wait:
             refuse_on_loop(self._dispatcher, "shutdown()", "shutdown(wait=False)")
         super().shutdown(wait, cancel_futures=cancel_futures)
-
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc_val: BaseException | None, exc_tb: TracebackType | None
-    ) -> None:
-        """Shut down. After Ctrl-C, which workers do not receive, cancel the tasks first."""
-        if isinstance(exc_val, KeyboardInterrupt):
-            self.abort()
-        self.shutdown()
 
     def _has_more_to_finish(self) -> bool:
         return True
@@ -83,8 +98,17 @@ class Executor(TaskExecutor):
             atexit.unregister(self._at_exit)
 
     def _at_exit(self) -> None:
-        if self._process == os.getpid():
-            self.shutdown()
+        if self._process != os.getpid():
+            return
+        if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1"):
+            self.abort()  # Ctrl-C has ended the program
+        self._post(lambda: self._dispatcher.loop.call_later(QUIET_SECONDS, self._say_what_remains))
+        self.shutdown()
+
+    def _say_what_remains(self) -> None:
+        if self._futures or self._maps:
+            what = "the program has ended, and waits for its executor's tasks; Ctrl-C cancels them"
+            get_logger("ringcast").warning(what, tasks=len(self._futures), maps=len(self._maps))
 
     def _leave(self) -> None:
         self._must_leave.cancel()  # unlike setting a result, this may be repeated
@@ -102,6 +126,7 @@ class Executor(TaskExecutor):
     async def _join(self, started: concurrent.futures.Future[Dispatcher]) -> None:
         try:
             await self.node.start()
+            self.node._parts.tasks.make_up(self._workers.most or 0)
             started.set_result(self.node._task_dispatcher())
         except Exception as error:
             started.set_exception(error)

@@ -10,6 +10,7 @@ from ringcast.errors import NOT_SENT, MailboxFull
 
 from .dispatcher import Dispatcher
 from .executor import TaskExecutor
+from .groups import checked_workers
 from .jobs import Failed, TaskOptions
 from .kept import Kept
 from .options import TaskKeywords, check_function, checked_options, declaration_of
@@ -172,15 +173,29 @@ class TaskMethods:
         """Keep a copy of a value on this node. As an argument of tasks, it travels once to each other node."""
         return self._on_loop().packing.put(value)
 
-    def executor(self) -> TaskExecutor:
+    def executor(
+        self,
+        max_workers: int | None = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        max_tasks_per_child: int | None = None,
+    ) -> TaskExecutor:
         """Return a `concurrent.futures.Executor` for tasks. Shutting it down leaves the node running.
+
+        Args:
+            max_workers: The most of its tasks that run at once in the whole cluster; by default one for each slot.
+            initializer: Called in each worker before its first task. Such workers serve only this executor.
+            initargs: The arguments of `initializer`.
+            max_tasks_per_child: After this many tasks, a worker is replaced.
 
         Example:
             ```python
             await loop.run_in_executor(node.executor(), render, scene)
             ```
         """
-        return TaskExecutor(self._task_dispatcher(), self._options_for)
+        workers = checked_workers(max_workers, initializer, initargs, max_tasks_per_child)
+        return TaskExecutor(self._task_dispatcher(), self._options_for, workers)
 
     @overload
     def tasks(self, *, keep: Literal[True], **options: Unpack[TaskKeywords]) -> KeepingTasks: ...

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from .jobs import FILE_BYTES
@@ -21,6 +22,8 @@ class ArraySharing:
         """Pass each array of at least `shared_bytes` to `put` once. Arrays are recognized by identity."""
         self._shared_bytes, self._put = shared_bytes, put
         self._kept: dict[int, tuple[weakref.ref[Any], Kept[Any]]] = {}
+        self._parts: dict[int, tuple[Any, Any, Any]] = {}
+        """Masked arrays with their data and masks, which are new objects each time that they are asked for."""
         self._snapshots: dict[int, tuple[object, Kept[Any] | None]] = {}
         """The content of recent writable arrays by their ids, each with its stored copy once it has come again."""
 
@@ -39,10 +42,17 @@ class ArraySharing:
             return value.__reduce_ex__(4)  # this protocol copies the data into the pickle
         if self._put is None:
             return None
+        if type(value) is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
+            masked = partial(type(value), fill_value=value.fill_value, hard_mask=value.hardmask, copy=False)
+            return masked, tuple(self._parts.setdefault(id(value), (value, value.data, value.mask))[1:])
         kept, key = self._kept, id(value)
         if key not in kept:
-            kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(value)
-        return _same, (kept[key][1],)
+            kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(_plain(value))
+        return (
+            (sys.modules["numpy"].ndarray.view, (kept[key][1], type(value)))
+            if _is_view(value)
+            else (_same, (kept[key][1],))
+        )
 
     def _stored_if_repeated(self, array: Any) -> Kept[Any] | None:
         """Store a writable array that comes again unchanged, as comparing it costs far less than sending it."""
@@ -60,11 +70,26 @@ class ArraySharing:
     def release(self) -> None:
         """Release the shared copies, once the tasks that use them have ended."""
         self._kept.clear()
+        self._parts.clear()
         self._snapshots.clear()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Keep the limit, because arguments are packed again for a node that lacks a module."""
+        """Leave out the shared copies."""
         return ArraySharing, (self._shared_bytes,)
+
+
+def _is_view(array: Any) -> bool:
+    """Return whether an array is of a subclass whose pickle would be only its class and a private copy of its data."""
+    base, cls = sys.modules["numpy"].ndarray, type(array)
+    hooks = ("__reduce__", "__reduce_ex__", "__setstate__")
+    return cls is not base and all(getattr(cls, name) is getattr(base, name) for name in hooks)
+
+
+def _plain(array: Any) -> Any:
+    """Return an array in a form whose data is stored beside the pickle, where workers share it."""
+    base = sys.modules["numpy"].ndarray
+    plain = base.view(array, base) if _is_view(array) else array
+    return plain.copy() if type(plain) is base and not plain.flags.forc else plain
 
 
 def reduce_writable(value: Any) -> Any:

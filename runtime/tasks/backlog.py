@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from .capacity import Capacity, Demand
+from .capacity import Capacity, Demand, Quota
 from .jobs import CHUNK_BYTES, Job, Span
 
 PREFER_SECONDS = 0.25
@@ -37,15 +37,15 @@ class Chunk:
 
     Attributes:
         done: How many tasks have been removed from the front.
-        by_value: The modules that were sent by value.
-        holds: Handles that keep the files of repacked payloads alive.
+        quota: The quota against which it counts until `end`.
+        holds: Handles that keep further files of its order alive.
     """
 
     job: Job
     spans: deque[Span]
     since: float
     done: int = 0
-    by_value: tuple[str, ...] = ()
+    quota: Quota | None = None
     holds: list[object] = field(default_factory=list[object])
 
     def pop(self, count: int) -> list[Span]:
@@ -58,6 +58,11 @@ class Chunk:
         kept = self._front(count)
         rest, self.spans = list(self.spans), deque(kept)
         return rest
+
+    def end(self) -> None:
+        """Note that the node no longer has the chunk."""
+        if self.quota is not None:
+            self.quota.used -= 1
 
     def cancelled(self) -> list[list[int]]:
         """Return the ranges of cancelled tasks, as positions in the chunk as it was sent."""
@@ -118,12 +123,13 @@ class Backlog:
     def width(self, demand: Demand) -> int:
         """Return how many such tasks the cluster can run at once; at least 1."""
         capacities = self.capacities
-        return max(1, sum(capacities[node].resources.fits(demand.needs) for node in self.able(demand)))
+        width = max(1, sum(capacities[node].resources.fits(demand.needs) for node in self.able(demand)))
+        return width if demand.quota is None else int(min(width, demand.quota.most))
 
     def offers(self, nodes: Iterable[str], now: float) -> Iterator[tuple[str, Lane]]:
         """Record and yield the offers that are due to these nodes."""
         for lane in self.lanes.values():
-            if lane.count and (new := [node for node in nodes if node not in lane.offered]):
+            if lane.count and not lane.demand.is_held and (new := [node for node in nodes if node not in lane.offered]):
                 able, prefers = self.able(lane.demand), lane.demand.prefers
                 is_reserved = prefers in able and now < lane.since + PREFER_SECONDS
                 for node in new:
@@ -138,7 +144,7 @@ class Backlog:
             return None
         taken: deque[Span] = deque()
         spans, room, space = lane.spans, 0, CHUNK_BYTES
-        is_able = node in self.able(lane.demand)
+        is_able = node in self.able(lane.demand) and not lane.demand.is_held
         share = lane.count // (2 * self.width(lane.demand))
         while is_able and spans and (not taken or (room and space > 0 and spans[0].job is taken[0].job)):
             head = spans[0]
@@ -159,7 +165,9 @@ class Backlog:
         if not taken:
             lane.offered.pop(node, None)
             return None
-        return Chunk(taken[0].job, taken, now)
+        if (quota := lane.demand.quota) is not None:
+            quota.used += 1
+        return Chunk(taken[0].job, taken, now, quota=quota)
 
     def remove(self, lane: Lane, *, only_cancelled: bool = False) -> list[Span]:
         """Remove and return a lane's tasks."""
@@ -193,6 +201,7 @@ class Backlog:
         wanted = [f"slots={needs.slots}" if needs.slots else "room for async tasks"]
         wanted += [f"memory={needs.memory}"] if needs.memory else []
         wanted += [f"the label {name}={value}" for name, value in demand.labels]
+        wanted += ["a release of ringcast that runs initializers"] if demand.needs_current else []
         return f"{'this node lacks' if demand.only else 'no member has'} {' with '.join(wanted)}"
 
     def _count(self, lane: Lane, span: Span, change: int) -> None:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import NamedTuple
 
 TASKS = "tasks"
 """The member feature that holds `Hello.summary`."""
+
+REVISION = 1
+"""From this `Hello.revision`, a node takes the submitter's program, runs initializers and sends back output."""
 
 
 class Resources(NamedTuple):
@@ -52,6 +56,7 @@ class Hello(NamedTuple):
     places: int
     allows_pickle: bool
     max_message_bytes: int
+    revision: int = 0
 
     @property
     def summary(self) -> str:
@@ -73,6 +78,15 @@ class Capacity(NamedTuple):
     resources: Resources
     labels: Mapping[str, str]
     takes_code: bool = True
+    is_current: bool = True
+
+
+@dataclass(slots=True, eq=False)
+class Quota:
+    """How many chunks of an executor may be on nodes at once, and how many are."""
+
+    most: float
+    used: int = 0
 
 
 class Demand(NamedTuple):
@@ -84,11 +98,19 @@ class Demand(NamedTuple):
     sends_code: bool = False
     prefers: str | None = None
     refused_by: tuple[str, ...] = ()
+    quota: Quota | None = None
+    needs_current: bool = False
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the quota is used up."""
+        return self.quota is not None and self.quota.used >= self.quota.most
 
     def suits(self, node: str, capacity: Capacity) -> bool:
         """Return whether a node has the labels and the resources."""
         return (
             self.only in (None, node)
+            and (capacity.is_current or not self.needs_current)
             and capacity.resources.covers(self.needs)
             and all(capacity.labels.get(name) == value for name, value in self.labels)
         )

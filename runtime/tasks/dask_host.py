@@ -2,6 +2,7 @@
 
 The node that opens a cluster owns it: it runs the scheduler, and asks each member for a Dask worker. Both run in
 processes of the `WorkerPool`, so they end with their node. A member ends its worker when the owner asks or is lost.
+All get the owner's modules when they start, and again when the owner imports or reloads one.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
@@ -22,11 +24,14 @@ from ringcast.errors import ConfigError, NodeStopped, WorkerLost
 from ...discovery.address import join_address, split_address
 from .channels import Channels
 from .dask_server import start_server
-from .execution import Death, Order, Report
+from .execution import Death, Notice, Order, Report, Scope
+from .output import show
 from .packing import Packer
 from .pool import WorkerPool
 from .process_worker import ProcessWorker
+from .programs import Programs
 from .roster import Roster
+from .sources import wanted
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -49,6 +54,24 @@ class _Cluster:
     is_open: bool = True
 
 
+class _ImportWatch:
+    """An entry of `sys.meta_path` that finds nothing, and calls `on_import` on the loop after imports have begun."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_import: Callable[[], None]) -> None:
+        self._loop, self._on_import, self._is_due = loop, on_import, False
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        wanted.add(name)  # on another thread, the import may not have got further when the loop looks
+        if not self._is_due:
+            self._is_due = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._call)
+
+    def _call(self) -> None:
+        self._is_due = False
+        self._on_import()
+
+
 class DaskHost:
     """Owns the Dask clusters that this node opens, and runs this node's workers for all clusters."""
 
@@ -58,12 +81,15 @@ class DaskHost:
         channels: Channels,
         roster: Roster,
         packer: Packer,
+        programs: Programs,
         pool: WorkerPool,
         reserve: Callable[[int | None], AbstractAsyncContextManager[int]],
     ) -> None:
         """Register the handlers of members' messages."""
         self._host, self._channels, self._roster = host, channels, roster
         self._packer, self._pool, self._reserve = packer, pool, reserve
+        self._programs, programs.on_received = programs, self._follow
+        self._processes: dict[ProcessWorker, str] = {}
         self._numbers = itertools.count()
         self._clusters: dict[int, _Cluster] = {}
         self._workers: dict[tuple[str, int], asyncio.Task[None]] = {}
@@ -78,14 +104,17 @@ class DaskHost:
             number = next(self._numbers)
             cluster = self._clusters[number] = _Cluster((address, certificate, key, slots))
             states = cluster.workers.values()
+            sys.meta_path.insert(0, watch := _ImportWatch(self._host.loop, self._on_import))
             try:
                 self.members_changed()
+                self._on_import()
                 await self._until(lambda: not self._roster.awaited and "starting" not in states, START_SECONDS)
                 if "running" not in states:
                     self._host.log.warning("Dask has no worker yet: no member has Dask and a free slot")
                 yield address
             finally:
                 cluster.is_open = False
+                sys.meta_path.remove(watch)
                 try:
                     for node in list(cluster.workers):
                         self._channels.send(node, "dask_stop", number)
@@ -99,6 +128,7 @@ class DaskHost:
             has_slots = self._roster.capacities[node].resources.slots > 0
             if cluster.is_open and node not in cluster.workers and has_slots and self._roster.pickles_with(node):
                 cluster.workers[node] = "starting"
+                self._programs.send(node)
                 self._channels.send(node, "dask_start", number, *cluster.request)
         self._changed.set()
 
@@ -127,6 +157,22 @@ class DaskHost:
                     self._changed.clear()
                     await self._changed.wait()
 
+    def _on_import(self) -> None:
+        self._follow(self._roster.me)
+        for cluster in self._clusters.values():
+            for node in cluster.workers:
+                self._programs.send(node)
+
+    def _follow(self, owner: str) -> None:
+        """Give the processes of an owner's clusters its current modules."""
+        for worker, served in self._processes.items():
+            if served == owner:
+                worker.enter(self._scope(owner))
+
+    def _scope(self, owner: str) -> Scope:
+        program = self._programs.of(owner)  # without levels, because Dask configures logging itself
+        return Scope(owner, program and program._replace(levels=None), "Dask", False, False, partial(show, None))
+
     def _on_state(self, node: str, number: int, state: str, why: str = "") -> None:
         if why:
             self._host.log.warning("a node runs no Dask worker", peer=node, reason=why)
@@ -146,7 +192,7 @@ class DaskHost:
                 if self._host.ended is None and owner in self._roster.hellos:
                     report("ended", "" if task.cancelled() else repr(task.exception()))
 
-        task = self._workers[owner, number] = self._host.background(self._run_worker(report, *request))
+        task = self._workers[owner, number] = self._host.background(self._run_worker(owner, report, *request))
         task.add_done_callback(on_done)
 
     def _on_stop(self, owner: str, number: int) -> None:
@@ -154,7 +200,7 @@ class DaskHost:
             self._workers[owner, number].cancel()
 
     async def _run_worker(
-        self, report: Callable[[str], None], scheduler: str, certificate: str, key: str, slots: int | None
+        self, owner: str, report: Callable[[str], None], scheduler: str, certificate: str, key: str, slots: int | None
     ) -> None:
         async with self._reserve(slots) as count:
             if not count:
@@ -162,7 +208,7 @@ class DaskHost:
             rest = self._roster.capacities[self._roster.me].resources
             options = {"scheduler_ip": scheduler, "nthreads": count, "name": self._roster.me}
             options["memory_limit"] = rest.memory * count // (count + rest.slots)
-            start = partial(self._process, "Worker", certificate, key, options)
+            start = partial(self._process, owner, "Worker", certificate, key, options)
             await self._supervise("worker", start, lambda _: report("running"))
 
     @contextlib.asynccontextmanager
@@ -174,7 +220,7 @@ class DaskHost:
             options["port"] = int(address.rpartition(":")[2])  # clients reconnect to it after a restart
             started.set_result(address)
 
-        start = partial(self._process, "Scheduler", certificate, key, options)
+        start = partial(self._process, self._roster.me, "Scheduler", certificate, key, options)
         task = self._host.background(self._supervise("scheduler", start, on_started))
         self._schedulers.add(task)
         task.add_done_callback(self._schedulers.discard)
@@ -215,24 +261,29 @@ class DaskHost:
 
     @contextlib.asynccontextmanager
     async def _process(
-        self, kind: str, certificate: str, key: str, options: dict[str, Any]
+        self, owner: str, kind: str, certificate: str, key: str, options: dict[str, Any]
     ) -> AsyncIterator[tuple[str, Callable[[], Awaitable[object]]]]:
         """Run a Dask server. The block is given its address, and a function that waits for its end."""
         me, packer = self._roster.me, self._packer
-        worker = await self._pool.acquire(1, 1, is_for_dask=True)
+        worker = await self._pool.acquire(1, 1, is_for_dask=True, scope=self._scope(owner))
         if not isinstance(worker, ProcessWorker):
             raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")
         with contextlib.ExitStack() as stack:
             try:
+                self._processes[worker] = owner
+                self._follow(owner)
                 folder = tempfile.TemporaryDirectory(dir=self._pool.disk_folder, ignore_cleanup_errors=True)
                 host = join_address(split_address(self._roster.address)[0], 0).removesuffix(":0")
                 options = {**options, "host": host, "local_directory": stack.enter_context(folder)}
                 call = packer.pack((start_server, (kind, certificate, key, options), dict[str, Any]()))
                 worker.start(Order(f"Dask {kind}", None, "", False, False, False, False, None, [call]))
-                if not isinstance(event := await worker.next_event(), Report):
+                while isinstance(event := await worker.next_event(), Notice):
+                    self._channels.send(owner, "notice", *event)
+                if not isinstance(event, Report):
                     raise WorkerLost(f"Dask's {kind.lower()} ended while it was starting: {event}", node=me)
                 if not isinstance(outcome := event.results[0], str):
                     raise packer.load_error(outcome)
                 yield outcome, worker.next_event
             finally:
+                del self._processes[worker]
                 self._pool.release(worker, is_usable=False)

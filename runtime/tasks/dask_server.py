@@ -7,8 +7,12 @@ import importlib
 import logging
 import os
 import threading
+import time
 from concurrent.futures import Future
 from typing import Any
+
+MEMORY_SECONDS = 0.1
+"""How often a worker's memory is compared with its limit."""
 
 
 def start_server(kind: str, certificate: str, key: str, options: dict[str, Any]) -> str:
@@ -33,8 +37,20 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
             address.set_exception(error.__cause__ or error)
             return
         address.set_result(server.address)
+        fraction = config.get("distributed.worker.memory.terminate", None)
+        if kind == "Worker" and fraction and (limit := server.memory_manager.memory_limit):
+            threading.Thread(target=_end_above, args=(fraction * limit,), name="ringcast-nanny", daemon=True).start()
         await server.finished()
         os._exit(0)
 
     threading.Thread(target=lambda: asyncio.run(serve()), name="ringcast-dask", daemon=True).start()
     return address.result()
+
+
+def _end_above(limit: float) -> None:
+    """End the process when it uses more than `limit` bytes, as Dask's nanny would. Its node starts another."""
+    process = importlib.import_module("psutil").Process()
+    while (used := process.memory_info().rss) <= limit:
+        time.sleep(MEMORY_SECONDS)
+    logging.getLogger("distributed.worker.memory").warning("Worker uses %d of %d bytes. Restarting.", used, limit)
+    os._exit(1)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from .jobs import Classes, Job, Payload, Sink, Span, TaskOptions
+from .jobs import Classes, Group, Job, Payload, Sink, Span, TaskOptions
 from .kept import Kept
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
@@ -24,7 +24,7 @@ class Packing(Protocol):
         """Pack the function of a `map`."""
         ...
 
-    def argument(self, value: object, classes: Classes) -> Argument:
+    def argument(self, value: object, classes: Classes | None) -> Argument:
         """Pack an item of a `map`."""
         ...
 
@@ -38,7 +38,7 @@ class Packing(Protocol):
 
 
 class Dispatcher(Protocol):
-    """Gets tasks run. Only `packing`, `slots` and `width` may be used outside of `loop`.
+    """Gets tasks run. Only `packing`, `slots`, `most_slots` and `width` may be used outside of `loop`.
 
     Attributes:
         task_bytes: The limit for a map's unread results, and for the items that it reads ahead.
@@ -62,6 +62,11 @@ class Dispatcher(Protocol):
         """The number of slots in the cluster."""
         ...
 
+    @property
+    def most_slots(self) -> int:
+        """The number of slots of the largest node."""
+        ...
+
     def width(self, job: Job) -> int:
         """Return how many of a job's tasks can run at once; at least 1."""
         ...
@@ -71,6 +76,9 @@ class Dispatcher(Protocol):
 
     def cancel(self, sink: Sink) -> None:
         """Cancel the tasks of a sink."""
+
+    def disband(self, group: Group) -> None:
+        """End the workers that are kept for a group."""
 
 
 def refuse_on_loop(dispatcher: Dispatcher, what: str, instead: str) -> None:

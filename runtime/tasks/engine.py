@@ -3,6 +3,7 @@
 Waiting tasks stay on the node that submitted them (`submitter`, with its rules in `backlog`). That node offers work to
 the members, and a member with free slots requests a *chunk*, or batch, of tasks (`runner`, with its rules in `slots`).
 The two sides talk over reliable `channels`. Large values are `files`, which `transfers` copies between nodes.
+The submitter's own modules go ahead of its tasks as source (`programs`), and what they print comes back (`output`).
 
 `service` imports and creates the engine on first use.
 """
@@ -23,6 +24,7 @@ from .dask_host import DaskHost
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
+from .programs import Programs
 from .roster import Roster
 from .runner import Runner
 from .submitter import Submitter
@@ -51,10 +53,11 @@ class Engine:
         self.channels = channels = Channels(host, calls, codec, lambda node: self.roster.answered(node))
         self.roster: Roster = Roster(me, hello, channels, self._on_lost, self._on_members_changed)
         self._transfers = Transfers(host, pool.files, channels, self.roster)
-        shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec)
+        self._programs = programs = Programs(channels, self.roster, packer, self._transfers, is_real=pool.has_processes)
+        shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec), programs
         self.submitter = Submitter(*shared, task_bytes)
         self.runner = Runner(*shared, pool)
-        self.dask = DaskHost(host, channels, self.roster, packer, pool, self.reserve)
+        self.dask = DaskHost(host, channels, self.roster, packer, programs, pool, self.reserve)
         notify_after_fork(self)
 
     def install(self, view: View) -> None:
@@ -129,6 +132,7 @@ class Engine:
         self.runner.lost(node)
         self.dask.lost(node)
         self._transfers.lost(node)
+        self._programs.lost(node)
 
     def _on_members_changed(self) -> None:
         self.runner.slots.total = self.roster.capacities[self._me].resources

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple, NoReturn, Protocol, cast
 
 from ringcast.errors import CodecError, Unreachable
 
 from ...actors.ref import UnknownRef
+from .importer import Modules
 from .jobs import FILE_BYTES, Classes, Payload
 from .packing import MissingModule, Packed, Packer
 
 
 class Order(NamedTuple):
-    """A chunk as it is sent; see `Job` for the fields."""
+    """A chunk as it is sent; see `Job` and `Group` for the fields."""
 
     name: str
     function: Payload
@@ -26,6 +27,54 @@ class Order(NamedTuple):
     keep: bool
     timeout: float | None
     payloads: list[Payload]
+    group: str = ""
+    initializer: Payload = None
+    tasks_per_worker: int = 0
+
+
+EARLIER_FIELDS = Order._fields.index("group")
+"""How many fields of an order a node of an earlier release takes."""
+
+
+class Notice(NamedTuple):
+    """A warning for the submitter's log."""
+
+    what: str
+    fields: dict[str, str]
+
+
+class Program(NamedTuple):
+    """The submitting application: its own modules, the versions of its packages, and the levels of its loggers."""
+
+    modules: Modules
+    versions: Mapping[str, str]
+    levels: Mapping[str, int] | None
+
+    def other_versions(self, versions: Mapping[str, str]) -> Iterator[Notice]:
+        """Yield a notice for each package that has another version here."""
+        for name, version in versions.items():
+            if self.versions.get(name, version) != version:
+                fields = {"package": name, "ours": self.versions[name], "theirs": version}
+                yield Notice("a node has another version of a package: install the same on all nodes", fields)
+
+
+class Scope(NamedTuple):
+    """Whom a worker process works for.
+
+    Attributes:
+        program: None for a submitter of an earlier release, whose modules the worker imports from its own machine.
+        group: If not empty, the worker serves no other group and no other submitter.
+        is_redirected: Whether standard output and error go to `deliver`, and not to those of the node.
+        is_remote: Whether what `deliver` is given goes to another node.
+        deliver: Takes the name of a stream, and text.
+    """
+
+    submitter: str
+    program: Program | None
+    group: str
+    is_redirected: bool
+    is_remote: bool
+    deliver: Callable[[str, str], None]
 
 
 class Report(NamedTuple):
@@ -47,7 +96,7 @@ class Refusal(NamedTuple):
 
 
 class Death(NamedTuple):
-    """The worker has ended."""
+    """The worker has ended. After a crash, the lines of `how` behind the first are its Python traceback."""
 
     how: str
 
@@ -57,7 +106,7 @@ BEGUN = "begun"
 DIFFERS = "differs"
 """The worker's code of the function is not the submitter's."""
 
-Event = Report | Refusal | Death | str
+Event = Report | Refusal | Death | Notice | str
 
 
 class Worker(Protocol):

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar
 
 from ringcast.clock import monotonic
@@ -14,6 +16,7 @@ from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from .blocking_map import BlockingMap
 from .dispatcher import Dispatcher, refuse_on_loop
+from .groups import Workers, as_in_a_pool, broken_by, make_group
 from .jobs import Failed, Span, TaskOptions
 from .kept import Kept
 
@@ -79,12 +82,15 @@ class TaskFuture(concurrent.futures.Future[R]):
             self._may_run = False
             try:
                 value = outcome if type(outcome) is Failed else self._executor._dispatcher.packing.load(outcome)
-            except CodecError as error:
+            except BaseException as error:  # loading runs the application's code, and the future must still end
                 value = Failed(error)
-            if isinstance(value, Failed):
-                self.set_exception(value.error)
-            else:
-                self.set_result(value)
+            try:
+                if isinstance(value, Failed):
+                    self.set_exception(as_in_a_pool(value.error))
+                else:
+                    self.set_result(value)
+            except BaseException as error:  # a callback must not end the node's event loop
+                logging.getLogger("concurrent.futures").error("exception calling callback for %r", self, exc_info=error)
         self._executor._forget(self)
 
     def _withdraw(self) -> None:
@@ -102,9 +108,10 @@ class TaskExecutor(concurrent.futures.Executor):
     A lost worker fails at most its own task, with `WorkerLost`; the executor remains usable.
     """
 
-    def __init__(self, dispatcher: Dispatcher, options_for: Callable[[object], TaskOptions]) -> None:
+    def __init__(self, dispatcher: Dispatcher, options_for: Callable[[object], TaskOptions], workers: Workers) -> None:
         """Use a running node. Applications call `Node.executor` or `ringcast.Executor` instead."""
-        self._dispatcher, self._options_for = dispatcher, options_for
+        self._dispatcher, self._given_options, self._workers = dispatcher, options_for, workers
+        self._group = None if workers == Workers() else make_group(dispatcher.packing, workers)
         self._lock = threading.RLock()
         self._emptied = threading.Condition(self._lock)
         self._futures: dict[TaskFuture[Any], None] = {}
@@ -118,6 +125,14 @@ class TaskExecutor(concurrent.futures.Executor):
         _open[self] = threading.get_ident()
         return self
 
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc_val: BaseException | None, exc_tb: TracebackType | None
+    ) -> None:
+        """Shut down. After Ctrl-C, which workers do not receive, cancel the tasks first."""
+        if isinstance(exc_val, KeyboardInterrupt):
+            self.abort()
+        self.shutdown()
+
     @property
     def slots(self) -> int:
         """The number of slots in the cluster now."""
@@ -125,11 +140,20 @@ class TaskExecutor(concurrent.futures.Executor):
 
     @property
     def _max_workers(self) -> int:
-        """`slots` under the name that Dask reads. With 0, Dask would submit nothing and wait for ever."""
+        """How many tasks can run at once, under the name that Dask reads. With 0, Dask would wait for ever."""
         from .dask_pool import spare_process_wide_objects  # late: it loads cloudpickle
 
         spare_process_wide_objects()  # Dask reads this just before it pickles its tasks
-        return max(self.slots, 1)
+        return max(self._width, 1)
+
+    @property
+    def _width(self) -> int:
+        return min(self.slots, self._workers.most or self.slots)
+
+    @property
+    def _broken(self) -> bool:
+        """Whether an initializer has failed, under the name that the standard executors use."""
+        return self._group is not None and self._group.failure is not None
 
     def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
         """Submit a task. The arguments are packed now, so later changes to them do not arrive.
@@ -137,11 +161,17 @@ class TaskExecutor(concurrent.futures.Executor):
         Raises:
             RuntimeError: After `shutdown`.
             NodeStopped: If the node has left.
+            BrokenProcessPool: If the initializer has failed.
         """
+        return self._submit(fn, args, kwargs, self._options_for(fn))
+
+    def _submit(
+        self, fn: Callable[..., R], args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions
+    ) -> TaskFuture[R]:
         self._require_open()
         future: TaskFuture[R] = TaskFuture(self)
         try:
-            span = self._dispatcher.packing.call(fn, args, kwargs, self._options_for(fn), future)
+            span = self._dispatcher.packing.call(fn, args, kwargs, options, future)
         except CodecError as error:
             future.set_exception(error)
             return future
@@ -223,13 +253,15 @@ class TaskExecutor(concurrent.futures.Executor):
 
     def _has_more_to_finish(self) -> bool:
         """Return whether a shutdown that does not wait needs a thread: the input of a map does not read itself."""
-        return bool(self._maps)
+        return bool(self._maps or (self._group and self._group.name))
 
     def _finish(self, is_in_background: bool) -> None:
         errors = [unfinished.finish(is_in_background=is_in_background) for unfinished in list(self._maps)]
         with self._emptied:
             if asyncio._get_running_loop() is not self._dispatcher.loop:
                 self._emptied.wait_for(lambda: not self._futures)
+        if (group := self._group) is not None and group.name:
+            self._post(lambda: self._dispatcher.disband(group))
         for error in filter(None, errors):
             raise error
 
@@ -240,13 +272,19 @@ class TaskExecutor(concurrent.futures.Executor):
             self._post(lambda: self._post(turned.set))
             turned.wait(TURN_SECONDS)
 
+    def _options_for(self, fn: object) -> TaskOptions:
+        options = self._given_options(fn)
+        return options if self._group is None else options._replace(group=self._group)
+
     def _require_open(self) -> None:
+        if self._group is not None and self._group.failure is not None:
+            raise broken_by(self._group.failure)
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
         if self._dispatcher.stopped is not None:
             raise NodeStopped(self._dispatcher.stopped, certainty=NOT_SENT)
 
-    def _post(self, function: Callable[[], None]) -> None:
+    def _post(self, function: Callable[[], object]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._dispatcher.loop.call_soon_threadsafe(function)
 

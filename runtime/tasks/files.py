@@ -6,13 +6,17 @@ import contextlib
 import mmap
 import os
 import re
+import resource
 import sys
+import weakref
 from collections.abc import Callable, Iterable, Sequence
 
 from .kept import size_of
 
 MAPPED_BYTES = 1 << 20
 """Smaller files are read instead of mapped, because each mapping holds a file descriptor."""
+
+_mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
 
 _NAME = re.compile(r"\d+\.[0-9a-f]+(?=\.)")
 
@@ -50,10 +54,11 @@ class Files:
 
     def view(self, handle: str) -> memoryview:
         """Return a file's content, read-only. The view stays valid after `remove`."""
-        if size_of(handle) < MAPPED_BYTES:
+        if size_of(handle) < MAPPED_BYTES or not _can_map():
             return memoryview(self.read(handle)).toreadonly()
         with open(self._path(handle), "rb") as file:
-            return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+            _mappings.add(mapping := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+        return memoryview(mapping)
 
     def has(self, handle: str) -> bool:
         """Return whether the file exists."""
@@ -73,6 +78,18 @@ class Files:
     def _path(self, handle: str) -> str:
         paths = self._paths(handle)
         return next(filter(os.path.exists, paths), "")
+
+
+def _can_map() -> bool:
+    """Return whether half of the descriptors would remain for other uses. The limit is raised if that is allowed."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or 2 * len(_mappings) < soft:
+        return True
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (2 * soft, hard))
+    except (OSError, ValueError):
+        return False
+    return True
 
 
 def _allocate(path: str, size: int) -> None:

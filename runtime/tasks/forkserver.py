@@ -4,7 +4,7 @@ It has imported nothing of the application, because a process that is forked aft
 hang. When the node ends in any way, the server kills the workers and removes the node's files. A worker could not do
 that for itself while a task holds the interpreter lock.
 
-A request is three file descriptors for a `WorkerMain`. The worker's exit code is written to the second of them.
+A request is the file descriptors for a `WorkerMain`. The worker's exit code is written to the second of them.
 """
 
 from __future__ import annotations
@@ -18,10 +18,14 @@ import socket
 import sys
 
 from .folders import remove_folder
-from .worker_main import WorkerMain
+from .subprocesses import kill_group
+from .worker_main import DESCRIPTORS, WorkerMain
 
 PARENT_SECONDS = 0.5
 """How often to check that the node lives. A child that the node has forked can keep its socket open."""
+
+OOM_SCORE = 500
+"""Added to a worker's ``oom_score_adj``, so that Linux kills it before its node when memory runs out."""
 
 _PR_SET_PDEATHSIG = 1
 _HANDLED = (signal.SIGCHLD, signal.SIGTERM)
@@ -52,12 +56,6 @@ def main(descriptor: int, parent: int, folders: list[str]) -> None:
         remove_folder(folder)
 
 
-def kill_group(pid: int) -> None:
-    """Kill a worker and the processes that its tasks have started."""
-    with contextlib.suppress(OSError):
-        os.killpg(pid, signal.SIGKILL)
-
-
 def _serve(node: socket.socket, wakeup: socket.socket, parent: int, workers: dict[int, int]) -> list[int]:
     """Return a worker's descriptors in a forked child, and none in the server when the node has ended."""
     poll = select.poll()
@@ -70,7 +68,7 @@ def _serve(node: socket.socket, wakeup: socket.socket, parent: int, workers: dic
             _reap(workers)
         if node.fileno() not in ready:
             continue
-        request, descriptors, _, _ = socket.recv_fds(node, 1, 3)
+        request, descriptors, _, _ = socket.recv_fds(node, 1, DESCRIPTORS)
         if not request:
             break
         with contextlib.suppress(OSError):  # if the fork fails, the node sees the sockets close
@@ -105,5 +103,7 @@ def _become_worker(descriptors: list[int]) -> None:
             import ctypes
 
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        with contextlib.suppress(OSError, ValueError), open("/proc/self/oom_score_adj", "r+b", buffering=0) as score:
+            os.pwrite(score.fileno(), b"%d" % min(int(score.read()) + OOM_SCORE, 1000), 0)
     WorkerMain.is_this_process = True
     WorkerMain(*descriptors).serve()

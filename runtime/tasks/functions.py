@@ -1,4 +1,4 @@
-"""Serialization of task functions: when a cached pickle is still valid, and which modules can be sent by value."""
+"""Serialization of task functions: when a cached pickle is still valid, and what travels by value."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import cloudpickle
 from ...actors.naming import MAIN_MODULES
 from .jobs import NUMBERS
 from .options import unwrapped
+from .sources import is_sourceless
 
 _CONSTANT = NUMBERS | {str, bytes, ModuleType}
 
@@ -37,8 +38,28 @@ def captured(fn: Any) -> list[object] | None:
     return found
 
 
+def is_script(module: object) -> bool:
+    """Return whether the functions and classes of a module travel by value, because workers do not import it."""
+    if module in MAIN_MODULES or is_sourceless(module):
+        return True
+    return module in cast("Any", cloudpickle).list_registry_pickle_by_value()
+
+
+def reduce_sourceless(pickler: Any, value: Any) -> Any:
+    """Return the reduction by value of a module that was made in memory, or of its function or class, or None."""
+    library = cast("Any", cloudpickle).cloudpickle
+    if type(value) is ModuleType and is_sourceless(value.__name__):
+        names = {name: part for name, part in vars(value).items() if name != "__builtins__"}
+        return library.dynamic_subimport, (value.__name__, names)
+    if isinstance(value, FunctionType | type) and is_sourceless(value.__module__):
+        return (
+            library._dynamic_class_reduce(value) if isinstance(value, type) else pickler._dynamic_function_reduce(value)
+        )
+    return None
+
+
 def _is_importable(value: object) -> bool:
-    if not isinstance(value, (FunctionType, BuiltinFunctionType, type)) or value.__module__ in MAIN_MODULES:
+    if not isinstance(value, (FunctionType, BuiltinFunctionType, type)) or is_script(value.__module__):
         return False
     return getattr(sys.modules.get(value.__module__), value.__name__, None) is value
 
@@ -94,12 +115,16 @@ def by_value(names: Iterable[str]) -> Iterator[None]:
         yield
 
 
+def is_cached(fn: object) -> bool:
+    """Return whether a value is a function with `functools.lru_cache`."""
+    return type(fn) is type(_names)
+
+
 def reduce_cached(fn: Any) -> tuple[Any, ...] | None:
     """Return the reduction of a `functools.lru_cache` function that must travel by value, which cloudpickle lacks."""
-    if fn.__class__ is not _names.__class__:
+    if not is_cached(fn):
         return None
-    modules = {*MAIN_MODULES, *cast("Any", cloudpickle).list_registry_pickle_by_value()}
-    is_named = fn.__module__ in sys.modules and fn.__module__ not in modules and "<locals>" not in fn.__qualname__
+    is_named = fn.__module__ in sys.modules and not is_script(fn.__module__) and "<locals>" not in fn.__qualname__
     return None if is_named else (_cached, (fn.__wrapped__, fn.cache_parameters()))
 
 

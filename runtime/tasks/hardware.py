@@ -23,14 +23,22 @@ def hardware(root: Path = Path("/")) -> Hardware:
     allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
     cores, memory = len(allowed), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
-    own = Path(next((line[4:] for line in _words(root / "proc/self/cgroup") if line.startswith("0::/")), ""))
-    for group in (root / "sys/fs/cgroup" / path for path in (own, *own.parents)):
-        quota = _words(group / "cpu.max", group / "cpu/cpu.cfs_quota_us", group / "cpu/cpu.cfs_period_us")
+    for group in _groups(root):
+        quota = _words(group / "cpu.max", group / "cpu.cfs_quota_us", group / "cpu.cfs_period_us")
         if len(quota) == 2 and quota[0].isdigit() and (limit := math.ceil(int(quota[0]) / int(quota[1]))) < cores:
             cores, machine = limit, f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
-        limits = _words(group / "memory.max", group / "memory/memory.limit_in_bytes")
+        limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
         memory = min([memory, *(int(word) for word in limits if word.isdigit())])
     return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)
+
+
+def _groups(root: Path) -> list[Path]:
+    """Return the folders of this process's cgroups and their parents. Version 1 has a tree for each controller."""
+    paths = {"": "", "cpu": "", "memory": ""}
+    for line in _words(root / "proc/self/cgroup"):
+        controllers, _, path = line.partition(":")[2].partition(":")
+        paths.update((name, path.lstrip("/")) for name in controllers.split(",") if name in paths and path)
+    return [root / "sys/fs/cgroup" / tree / it for tree, path in paths.items() for it in (path, *Path(path).parents)]
 
 
 def _words(*paths: Path) -> list[str]:

@@ -5,7 +5,7 @@ An argument or a result is passed around as a *payload*, whose type says what it
     None, bool, int, float, str   the value itself, so that a chunk of numbers is serialized in one step
     bytes                         a serialized value
     list                          [bytes or the handle of a file, handles of the kept values that it refers to…]
-    dict                          {"error": a failure in wire form}; only as a result
+    dict                          {"error": a failure in wire form, …}; only as a result
 
 A map of a million numbers creates no object per task: consecutive tasks share one `Span`.
 """
@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from .capacity import Demand
+from .capacity import Demand, Quota
 
 Payload: TypeAlias = Any
 
@@ -46,6 +46,32 @@ def handles_in(payload: Payload) -> list[str]:
     return [part for part in payload if type(part) is str] if payload.__class__ is list else []
 
 
+@dataclass(slots=True, eq=False)
+class Group:
+    """What the tasks of one executor have in common.
+
+    Attributes:
+        name: If not empty, the tasks run in workers that are kept for the groups of this name.
+        initializer: The payload of the calls that such a worker makes first, as ``[(function, args), …]``.
+        holds: What keeps the initializer's files alive.
+        tasks_per_worker: After how many tasks a worker is replaced; 0 for never.
+        failure: What an initializer has raised. All tasks fail from then on.
+    """
+
+    quota: Quota
+    name: str = ""
+    initializer: Payload = None
+    holds: tuple[object, ...] = ()
+    tasks_per_worker: int = 0
+    failure: BaseException | None = None
+
+
+class Proxy(NamedTuple):
+    """Among the holds of a task, a manager's proxy in its arguments. It works only on the submitter's node."""
+
+    value: object
+
+
 class TaskOptions(NamedTuple):
     """The validated options of `Node.tasks`. `labels` and `is_local` stand for ``on``.
 
@@ -62,6 +88,7 @@ class TaskOptions(NamedTuple):
     retry_on: type[BaseException] | tuple[type[BaseException], ...] = ()
     keep: bool = False
     node: str | None = None
+    group: Group | None = None
 
 
 @dataclass(slots=True)
@@ -94,7 +121,6 @@ class Job:
         spreads: Whether a map's item is a tuple of arguments.
         digest: Identifies the function's code, so that a worker can report that its own differs.
         holds: The handles that keep the function's files alive.
-        variants: The function's payload and holds, repacked for nodes that lack the modules in the key.
         least: The smallest chunk that the caller wants.
         seconds: The estimated running time of one task; None until one has run.
         task_bytes: The size of a recent task's argument or result, whichever is larger.
@@ -109,7 +135,6 @@ class Job:
     function: Payload = None
     digest: str = ""
     holds: tuple[object, ...] = ()
-    variants: dict[tuple[str, ...], Any] = field(default_factory=dict[tuple[str, ...], Any])
     demand: Demand | None = None
     least: int = 1
     finished: int = 0
@@ -120,7 +145,8 @@ class Job:
     def is_chunked(self) -> bool:
         """Whether tasks may share a chunk. A killed worker's chunk is repeated, which ``retries=0`` forbids."""
         options = self.options
-        return options.retries > 0 and options.timeout is None and not (options.keep or self.is_async)
+        is_single = options.keep or self.is_async or (options.group is not None and options.group.tasks_per_worker > 0)
+        return options.retries > 0 and options.timeout is None and not is_single
 
     def measured(self, count: int, seconds: float, task_bytes: int) -> None:
         """Update the estimates. The time rises at once and falls gradually, as a chunk that is too long costs more."""

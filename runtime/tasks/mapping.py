@@ -85,7 +85,7 @@ class MapRun:
             self._feeder = None
         if self.is_finished:
             self.dispatcher.listeners.pop(self.wake, None)
-            self.job.holds, self.job.variants = (), {}
+            self.job.holds = ()
         self._room.set()
         self._on_change()
 

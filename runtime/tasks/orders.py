@@ -1,4 +1,4 @@
-"""`Orders`: packs what a member submits, and adapts a chunk to the node that is to run it."""
+"""`Orders`: packs what a member submits, and turns a chunk into an order."""
 
 from __future__ import annotations
 
@@ -6,15 +6,13 @@ import itertools
 import pickle
 from typing import Any
 
-from ringcast.errors import RingcastError
-
 from .arrays import ArraySharing
 from .backlog import Chunk
 from .dask_pool import BATCH, DiskShuffles
 from .dispatcher import Argument
-from .execution import Order, Refusal, Refused
-from .functions import by_value, captured, digest_of, own_modules
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, Payload, Sink, Span, TaskOptions, handles_in
+from .execution import Order
+from .functions import captured, digest_of
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, Sink, Span, TaskOptions
 from .kept import Kept
 from .options import declaration_of, is_async, name_of, unwrapped
 from .packing import Packer
@@ -30,10 +28,9 @@ class Orders:
     """The `Packing` of a member."""
 
     def __init__(self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles) -> None:
-        """Start without knowing of any missing module."""
+        """Store large values with `packer`, and release them through `transfers`."""
         self._packer, self._transfers, self._shuffles = packer, transfers, shuffles
         self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
-        self._lacks: dict[str, tuple[str, ...]] = {}
 
     def call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: Sink) -> Span:
         """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
@@ -65,9 +62,10 @@ class Orders:
 
     def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
         """Pack a value, which arrives with its `Kept` handles replaced by their values."""
-        payload, size, kept, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        payload, size, holds, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        kept = [one for one in holds if isinstance(one, Kept)]
         prefers = max(kept, key=lambda one: one.size).node if kept else None
-        return payload, size, kept if file is None else (*kept, self._transfers.own(file)), prefers
+        return payload, size, holds if file is None else (*holds, self._transfers.own(file)), prefers
 
     def load(self, outcome: Any) -> Any:
         """Return the value of an outcome."""
@@ -77,33 +75,13 @@ class Orders:
         """Keep a value on this node."""
         return self._transfers.own(self._packer.dump(value, file_bytes=0).payload[0])
 
-    def order(self, chunk: Chunk, node: str) -> Order:
-        """Return the order for a chunk, with the modules that `node` lacks by value. Raises `Refused`."""
-        job, function = chunk.job, chunk.job.function
+    def order(self, chunk: Chunk) -> Order:
+        """Return the order for a chunk."""
+        job, options, group = chunk.job, chunk.job.options, chunk.job.options.group
         payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
-        chunk.by_value = lacks = self._lacks.get(node, ())
-        if lacks:
-            with by_value(lacks):
-                if lacks not in job.variants:
-                    holds: list[object] = []
-                    job.variants[lacks] = self._repack(function, lacks, holds, FUNCTION_BYTES), holds
-                function = job.variants[lacks][0]
-                if not NUMBERS.issuperset(map(type, payloads)):
-                    payloads = [self._repack(payload, lacks, chunk.holds, FILE_BYTES) for payload in payloads]
-        options = job.options
         flags = job.is_map, job.spreads, job.is_chunked, options.keep
-        return Order(job.name, function, job.digest, *flags, options.timeout, payloads)
-
-    def learn(self, chunk: Chunk, node: str, module: str) -> bool:
-        """Note that a node lacks a module. Return whether sending the chunk again can help."""
-        modules = own_modules(module)
-        self._lacks[node] = tuple(sorted({*self._lacks.get(node, ()), *modules}))
-        return not set(modules).issubset(chunk.by_value)
-
-    def forget(self, node: str) -> None:
-        """Forget what a node lacked."""
-        self._lacks.pop(node, None)
-        self._shuffles.lost(node)
+        of_group = () if group is None or job.is_async else (group.name, group.initializer, group.tasks_per_worker)
+        return Order(job.name, job.function, job.digest, *flags, options.timeout, payloads, *of_group)
 
     def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
         job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
@@ -111,17 +89,3 @@ class Orders:
             job.function, _, job.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)
             job.digest = digest_of(fn)
         return job
-
-    def _repack(self, payload: Payload, lacks: tuple[str, ...], holds: list[object], file_bytes: int) -> Payload:
-        """Pack a payload again if it names one of these modules, itself or in a kept value that this node has."""
-        packer = self._packer
-        try:
-            kept = handles_in(payload[1:]) if payload.__class__ is list else []
-            inlined = [handle for handle in kept if packer.files.has(handle) and packer.mentions([handle], lacks)]
-            if not inlined and not packer.mentions(payload, lacks):
-                return payload
-            payload, _, more, _ = self.argument(packer.load(payload, resolved=inlined), file_bytes=file_bytes)
-        except RingcastError as error:
-            raise Refused(Refusal(1, f"it lacks the module {lacks[0]}, which cannot be sent: {error}")) from None
-        holds += more
-        return payload

@@ -5,6 +5,8 @@ the pickle, so packing copies them once and a worker that maps the file not at a
 their sizes, and then the parts at aligned offsets; the first part is the pickle.
 
 Unlike in actors' messages, everything from ``__main__`` travels by value, because workers never import the script.
+
+Nodes of other releases load these pickles, so the private functions that they name keep their names and modules.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import secrets
 import struct
 import sys
 import weakref
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, cast
 
@@ -36,9 +38,11 @@ from ..codec.pickles import refuse_detached
 from ..codec.tables import reduce_table
 from .arrays import ArraySharing, reduce_writable
 from .files import Files
-from .functions import reduce_cached
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
+from .functions import reduce_cached, reduce_sourceless
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload, Proxy
 from .kept import Kept, size_of
+from .script_state import ScriptState, Stamper, restore_received
+from .sources import note_imports
 
 _SERIALIZED = (bytes, list, bytearray)
 _SCALARS = NUMBERS | {str}
@@ -47,13 +51,23 @@ _ALIGNMENT = 64
 _TEXT_MAX = 4096
 """A longer str is pickled, so that it can become a file."""
 
+_STAND_INS = {"_ref": "_make_ref", "_class": "_load_class", "_kept": "_load_kept"}
+_OF_SCRIPTS = {
+    ("cloudpickle.cloudpickle", "_make_function"): "make_function",
+    ("cloudpickle.cloudpickle", "_function_setstate"): "set_function_state",
+    (__name__, "_set_class_state"): "set_class_state",
+}
+"""The functions in a pickle for which a `Packer`, or its `ScriptState`, has a method."""
+
+_PROXY_ELSEWHERE = "; a proxy of a multiprocessing manager works only as a task's argument, on the submitter's node"
+
 
 class Packed(NamedTuple):
-    """A payload, its size in bytes, the kept values that it refers to, and the handle of its own file."""
+    """A payload, its size in bytes, the kept values and proxies that it refers to, and the handle of its own file."""
 
     payload: Payload
     size: int
-    kept: tuple[Kept[Any], ...] = ()
+    holds: tuple[Kept[Any] | Proxy, ...] = ()
     file: str | None = None
 
 
@@ -62,11 +76,13 @@ class MissingModule(CodecError):
 
 
 class Packer:
-    """Packs and loads the payloads of one node or worker. Thread-safe."""
+    """Packs and loads the payloads of one node or worker. Thread-safe, unless it has `scripts`."""
 
     def __init__(self, node: str, files: Files, make_ref: Callable[[str, Any, str | None], object]) -> None:
         """Write to the `files` of `node`, and bind loaded refs with `make_ref`."""
         self.node, self.files, self._make_ref = node, files, make_ref
+        self.scripts: ScriptState | None = None
+        """In a worker process, what lasts of the scripts whose functions it loads."""
         self._load_class = functools.lru_cache(maxsize=64)(self._class_from)
 
     def dump(
@@ -97,21 +113,19 @@ class Packer:
         if _is_flat(value) and len(body := pickle.dumps(value, 5)) < file_bytes:
             return Packed(body, PAYLOAD_BYTES + len(body))
         output = _Output()
-        pickler = _Pickler(output, is_argument, output.take_buffer)
+        pickler = _Pickler(output, is_argument, output.take_buffer, None if is_result else Stamper(self.node))
         pickler.classes, pickler.is_result = classes, is_result
         pickler.run(value)
-        kept = tuple(pickler.kept)
-        handles = [one._handle for one in kept]
+        holds = tuple(pickler.holds)
+        handles = [one._handle for one in holds if isinstance(one, Kept)]
         if not output.buffers and output.size < file_bytes:
             body = b"".join(output.pieces)
-            return Packed([body, *handles] if kept else body, PAYLOAD_BYTES + output.size, kept)
+            return Packed([body, *handles] if handles else body, PAYLOAD_BYTES + output.size, holds)
         file = self._store(output)
-        return Packed([file, *handles], size_of(file), kept, file)
+        return Packed([file, *handles], size_of(file), holds, file)
 
-    def load(self, payload: Payload, *, resolved: Container[str] | None = None) -> Any:
+    def load(self, payload: Payload, *, is_kept: bool = False) -> Any:
         """Return the value of a payload whose files are on this node, or of a file's content.
-
-        If `resolved` is given, kept arguments with other handles are loaded as handles.
 
         Raises:
             CodecError: If it does not load.
@@ -123,27 +137,35 @@ class Packer:
             return pickle.loads(payload)
         pickled, *buffers = self._open(payload)
         unpickler = _Unpickler(io.BytesIO(pickled), buffers=buffers)
-        unpickler.bound = {
-            "_ref": self._make_ref,
-            "_class": self._load_class,
-            "_kept": functools.partial(self._load_kept, resolved),
-        }
+        unpickler.packer = self
         try:
-            return unpickler.load()
+            if self.scripts is None:
+                return unpickler.load()
+            with self.scripts.loading(is_kept=is_kept):
+                return unpickler.load()
         except (CodecError, Unreachable):
             raise
         except ModuleNotFoundError as error:
             raise MissingModule(f"a value does not load on node {self.node}: {error}", error.name) from error
-        except Exception as error:
-            raise CodecError(f"a value does not load on node {self.node}: {error!r}") from error
+        except (Exception, SystemExit) as error:
+            why = _PROXY_ELSEWHERE if type(error).__name__ == "AuthenticationError" else ""
+            raise CodecError(f"a value does not load on node {self.node}: {error!r}{why}") from error
 
     def dump_error(self, error: BaseException) -> Payload:
         """Return the payload of a failure. This succeeds for any exception."""
-        return {"error": error_to_wire(error, self.node, self)}
+        payload: Payload = {"error": error_to_wire(error, self.node, self)}
+        if isinstance(error, SystemExit | KeyboardInterrupt):
+            with contextlib.suppress(CodecError):
+                payload["exit"] = self.pack(error)
+        return payload
 
     def load_error(self, payload: Payload) -> BaseException:
-        """Return the exception of a failure, or a `RemoteError` if it does not load."""
-        return error_from_wire(payload["error"], self)
+        """Return the exception of a failure, or a `RemoteError` if it does not load or would end the caller."""
+        error = error_from_wire(payload["error"], self)
+        if "exit" in payload:
+            with contextlib.suppress(CodecError):
+                error.__cause__ = self.load(payload["exit"])
+        return error
 
     def pack(self, value: object, /) -> bytes:
         """Pickle a value without using a file."""
@@ -153,10 +175,9 @@ class Packer:
         """Load the result of `pack`."""
         return self.load(data)
 
-    def mentions(self, payload: Payload, names: Iterable[str]) -> bool:
-        """Return whether a payload's pickle contains one of these names."""
-        pickled = bytes(self._open(payload)[0]) if payload.__class__ in _SERIALIZED else b""
-        return any(name.encode() in pickled for name in names)
+    def forget_classes(self) -> None:
+        """Load the classes of the following values anew."""
+        self._load_class.cache_clear()
 
     def _open(self, payload: Payload) -> list[Any]:
         body = payload[0] if payload.__class__ is list else payload
@@ -166,8 +187,8 @@ class Packer:
         """Load a class. `serial` makes the cache miss for each new map, as the class may have changed in between."""
         return self.load(pickled)
 
-    def _load_kept(self, resolved: Container[str] | None, handle: str) -> Any:
-        return self.load([handle]) if resolved is None or handle in resolved else Kept[Any](handle)
+    def _load_kept(self, handle: str) -> Any:
+        return self.load([handle], is_kept=True)
 
     def _view(self, handle: str) -> memoryview:
         try:
@@ -194,9 +215,28 @@ class Packer:
         return handle
 
 
-def _pickled(value: object) -> bytes:
+class Call(NamedTuple):
+    """Is loaded as the result of a call."""
+
+    function: Callable[..., object]
+    args: tuple[object, ...]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Return the call."""
+        return self.function, self.args
+
+
+def cached_load(payload: Payload, serial: int) -> Call:
+    """Return a value that is loaded as the value of another payload, once for each `serial`."""
+    body = payload[0] if payload.__class__ is list else payload
+    if type(body) is str:
+        body = pickle.dumps(Call(_kept, (body,)), 5)
+    return Call(_class, (serial, body))
+
+
+def _pickled(value: object, stamper: Stamper | None = None) -> bytes:
     output = _Output()
-    _Pickler(output, False, None).run(value)
+    _Pickler(output, False, None, stamper).run(value)
     return b"".join(output.pieces)
 
 
@@ -239,9 +279,12 @@ class _Output:
 
 
 class _Pickler(ByValuePickler):
-    def __init__(self, output: _Output, is_argument: bool, take_buffer: Callable[[Any], bool] | None) -> None:
+    def __init__(
+        self, output: _Output, is_argument: bool, take_buffer: Callable[[Any], bool] | None, stamper: Stamper | None
+    ) -> None:
         cast("Any", super()).__init__(output, protocol=5, buffer_callback=take_buffer)
-        self.kept: list[Kept[Any]] = []
+        self.holds: list[Kept[Any] | Proxy] = []
+        self._stamper = stamper
         self.classes: Classes | None = None
         self.is_result = self._has_code = False
         self._is_argument = is_argument
@@ -252,7 +295,7 @@ class _Pickler(ByValuePickler):
             cast("Any", self).dump(value)
         except CodecError:
             raise
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             raise CodecError(f"a task's function, argument or result cannot be pickled: {error}") from error
 
     def reducer_override(self, obj: object) -> Any:
@@ -276,34 +319,50 @@ class _Pickler(ByValuePickler):
         if isinstance(obj, ActorRef):
             return _ref, (obj._type_name, obj._key, obj._node)
         if self._is_argument and cast("Any", obj).__class__ is Kept:
-            self.kept.append(cast("Any", obj))
-            return _kept, (self.kept[-1]._handle,)
+            self.holds.append(kept := cast("Any", obj))
+            return _kept, (kept._handle,)
+        if isinstance(obj, getattr(sys.modules.get("multiprocessing.managers"), "BaseProxy", ())):
+            self.holds.append(Proxy(obj))
         if isinstance(obj, BaseException):
             with contextlib.suppress(CodecError):
                 return reduce_error(obj)
         if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
             refuse_detached(obj, Actor)
         reduced: Any = reduce_table(obj) or reduce_cached(obj) or cast("Any", super()).reducer_override(obj)
-        self._has_code |= type(obj) is FunctionType and reduced is not NotImplemented
-        if isinstance(obj, type) and reduced is not NotImplemented and len(reduced) == 6:  # a class, by value
-            if self.classes is not None and len(pickled := _pickled(obj)) < FILE_BYTES:
-                return _class, self.classes.setdefault(obj, (next(_serials), pickled))
-            _is_own.setdefault(obj, True)
-            make, args, state, _, _, set_state = reduced
-            return make, args, (set_state, state), None, None, _set_class_state
-        return reduced
+        if reduced is NotImplemented:
+            reduced = reduce_sourceless(self, obj) or NotImplemented
+        if reduced is NotImplemented or len(reduced) != 6:
+            return reduced
+        if type(obj) is FunctionType:
+            self._has_code = True
+            restore_received(obj, reduced)
+            if self._stamper is not None:
+                self._stamper.function(obj, reduced)
+        return self._class_by_value(obj, reduced) if isinstance(obj, type) else reduced
+
+    def _class_by_value(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+        if self.classes is not None and len(pickled := _pickled(cls, self._stamper)) < FILE_BYTES:
+            return _class, self.classes.setdefault(cls, (next(_serials), pickled))
+        _is_own.setdefault(cls, True)
+        make, args, state, _, _, set_state = reduced
+        stamp = self._stamper and self._stamper.of_class(cls, state[0])
+        return make, args, (set_state, state, stamp), None, None, _set_class_state
 
 
 class _Unpickler(pickle.Unpickler):
-    bound: dict[str, Any]
+    packer: Packer
 
     def find_class(self, module: str, name: str, /) -> Any:
-        if module == __name__ and name in self.bound:
-            return self.bound[name]
+        packer = self.packer
+        if module == __name__ and name in _STAND_INS:
+            return getattr(packer, _STAND_INS[name])
         try:
-            return super().find_class(module, name)
+            found = super().find_class(module, name)
         except AttributeError as error:
             raise ModuleNotFoundError(str(error), name=module) from error
+        if packer.scripts is not None and (method := _OF_SCRIPTS.get((module, name))) is not None:
+            return functools.partial(getattr(packer.scripts, method), found)
+        return found
 
 
 def _ref(*parts: object) -> None:
@@ -323,7 +382,7 @@ _is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
 """For each class that has travelled by value, whether this process defined it."""
 
 
-def _set_class_state(cls: type, how: tuple[Callable[[type, Any], object], Any]) -> None:
+def _set_class_state(cls: type, how: tuple[Any, ...]) -> None:
     """Fill in a received class. When one of our own returns, cloudpickle would replace its methods with copies."""
     if not _is_own.setdefault(cls, False):
         how[0](cls, how[1])
@@ -331,6 +390,7 @@ def _set_class_state(cls: type, how: tuple[Callable[[type, Any], object], Any]) 
 
 @functools.lru_cache(maxsize=1024)
 def _dump_code(code: CodeType) -> bytes:
+    note_imports(code)
     return stamped(dumps(code))
 
 

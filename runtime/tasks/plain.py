@@ -12,7 +12,6 @@ from ringcast.errors import CodecError, RingcastError
 
 from ..codec.exceptions import error_from_wire, error_to_wire
 from .execution import Order, Refusal, Refused, load_call
-from .functions import by_value, own_modules
 from .jobs import FILE_BYTES, Payload
 from .options import declared, is_async, unwrapped
 from .packing import Packer
@@ -27,13 +26,6 @@ class Plain:
     def __init__(self, packer: Packer, codec: Codec) -> None:
         """Use a `codec` without pickle."""
         self._packer, self._codec = packer, codec
-        self.lacks: tuple[str, ...] = ()
-        """The modules of this node that its own workers cannot import."""
-
-    def learn(self, module: str, by_value: tuple[str, ...]) -> bool:
-        """Note that the workers lack a module. Return whether that helps an order that had these modules by value."""
-        self.lacks = tuple(sorted({*self.lacks, *own_modules(module)}))
-        return self.lacks != by_value
 
     def encode_order(self, order: Order) -> Order:
         """Convert an order for sending, up to the first task that needs pickle. Raise `Refused` if none is left."""
@@ -58,15 +50,14 @@ class Plain:
         payloads: list[bytes] = []
         packed = None
         try:
-            with by_value(self.lacks):
-                packed = self._packer.pack(function)
-                for call in order.payloads:
-                    args, kwargs = self._codec.unpack(call)
-                    payloads.append(self._packer.pack((None, args, kwargs)))
+            packed = self._packer.pack(function)
+            for call in order.payloads:
+                args, kwargs = self._codec.unpack(call)
+                payloads.append(self._packer.pack((None, args, kwargs)))
         except CodecError as error:
             if not payloads:
                 raise Refused(Refusal(1, str(error))) from None
-        return order._replace(function=packed, payloads=payloads, is_map=False, keep=False)
+        return order._replace(function=packed, payloads=payloads, is_map=False, keep=False, initializer=None)
 
     def encode_result(self, result: Payload) -> Payload:
         """Convert a result for sending."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import multiprocessing
 import os
 import socket
 import subprocess
@@ -16,7 +17,7 @@ import tempfile
 import threading
 import zlib
 
-from .execution import Worker
+from .execution import Scope, Worker
 from .files import Files
 from .folders import MEMORY_FOLDER, make_folder, remove_abandoned, remove_folder
 from .process_worker import ProcessWorker
@@ -43,6 +44,8 @@ THREAD_VARIABLES = (
 class WorkerPool:
     """Starts workers on demand, and keeps idle ones for a while."""
 
+    has_processes = True
+
     def __init__(self, node: str, data_dir: str | None) -> None:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node, self._data_dir = node, data_dir
@@ -62,8 +65,10 @@ class WorkerPool:
         """A private folder that is removed when the node ends. It exists from the first `acquire`."""
         return self._folders[-1]
 
-    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False) -> Worker:
+    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False, scope: Scope) -> Worker:
         """Return a worker for tasks of `slots` cores, keeping about `most` processes.
+
+        Up to as many again stay for other scopes, so that two submitters in turn do not replace each other's workers.
 
         Dask's workers have a constant hash seed, as they have without ringcast: Dask groups by `hash`, and a
         computation can outlast a lineage.
@@ -73,21 +78,26 @@ class WorkerPool:
         """
         seed = _hash_seed("ringcast" if is_for_dask else self.lineage)
         for worker in reversed(self._idle):
-            if worker.slots == slots and worker.seed == seed:
+            if worker.slots == slots and worker.seed == seed and worker.suits(scope):
                 self._idle.pop(worker).cancel()
+                worker.enter(scope)
                 return worker
-        if self._idle and len(self._workers) >= most:
-            self._retire(next(iter(self._idle)))
+        if len(self._workers) >= most:
+            unlike = [worker for worker in self._idle if (worker.slots, worker.seed) != (slots, seed)]
+            for worker in (unlike or (list(self._idle) if len(self._workers) >= 2 * most else []))[:1]:
+                self._retire(worker)
         worker = ProcessWorker(self._serving(seed), self.disk_folder, slots, seed)
         self._workers.add(worker)
         self._end_unused_servers()
         worker.ended.add_done_callback(lambda _: self._on_ended(worker))
         environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
         try:
-            await worker.connect(Setup(self._node, self._folders, environment, sys.argv))
+            key = bytes(multiprocessing.current_process().authkey)
+            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, key))
         except BaseException:
             worker.close()
             raise
+        worker.enter(scope)
         return worker
 
     def release(self, worker: Worker, *, is_usable: bool) -> None:
@@ -95,15 +105,23 @@ class WorkerPool:
         assert isinstance(worker, ProcessWorker)
         if is_usable and not worker.ended.done():
             self._idle[worker] = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._retire, worker)
+            if worker.is_spent:
+                self._retire(worker)
         else:
             worker.kill()
             worker.close()
+
+    def disband(self, submitter: str, group: str | None) -> None:
+        """End the idle workers that serve only this submitter; with `group`, only that group's."""
+        for worker in list(self._idle):
+            if worker.owner == submitter and group in (None, worker.group):
+                self._retire(worker)
 
     async def stop(self) -> None:
         """End all processes, and remove all files."""
         with self._lock:
             self._is_stopped = True
-        exits = [worker.ended for worker in self._idle]
+        exits = [worker.ended for worker in self._workers]
         for worker in list(self._idle):
             self._retire(worker)
         if exits:

@@ -11,12 +11,25 @@ import signal
 import socket
 import sys
 import tempfile
-from typing import Any
+from typing import Any, cast
 
-from .execution import Death, Event, Order, Report
-from .forkserver import kill_group
+from .execution import Death, Event, Order, Program, Report, Scope
+from .importer import Sent
 from .jobs import PAYLOAD_BYTES
-from .worker_main import INTERRUPT, INTERRUPTED, LENGTH_BYTES, RUNNING, SHARED_BYTES, Setup, framed
+from .output import STREAMS, Pipes
+from .subprocesses import groups_below, kill_group
+from .worker_main import (
+    INTERRUPT,
+    INTERRUPTED,
+    LENGTH_BYTES,
+    POSITIONS_BYTES,
+    PRIVATE,
+    RUNNING,
+    SHARED_BYTES,
+    SPENT,
+    Setup,
+    framed,
+)
 
 
 class ProcessWorker:
@@ -24,6 +37,9 @@ class ProcessWorker:
 
     Attributes:
         seed: The hash seed of the process.
+        owner: The only submitter whom it may serve, because it has state that is named by no digest.
+        group: The group of its first scope, or None before that.
+        is_spent: Whether it must take no more orders.
         ended: Completes with a description of how the process ended.
     """
 
@@ -33,16 +49,32 @@ class ProcessWorker:
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[str] = self._loop.create_future()
         self._pid = 0
+        self.owner: str | None = None
+        self.group: str | None = None
+        self.is_spent = False
+        self._scope: Scope | None = None
+        self._modules: dict[str, Sent] = {}
+        self._orders = 0
+        self._doomed: set[int] | None = None
+        """After an interrupt, the process groups of the subprocesses that were running then."""
         self._place: list[str] = []
         self._writer: asyncio.StreamWriter | None = None
         with contextlib.ExitStack() as on_error, tempfile.TemporaryFile(dir=folder, buffering=0) as shared:
             self._data, data = map(on_error.enter_context, socket.socketpair())
             self._control, control = map(on_error.enter_context, socket.socketpair())
             shared.write(bytes(SHARED_BYTES))
-            self._shared = memoryview(mmap.mmap(shared.fileno(), SHARED_BYTES)).cast("q")
-            with data, control:
-                socket.send_fds(server, [b"w"], [data.fileno(), control.fileno(), shared.fileno()])
+            self._memory = memoryview(mmap.mmap(shared.fileno(), SHARED_BYTES))
+            self._shared = self._memory[:POSITIONS_BYTES].cast("q")
+            with data, control, contextlib.ExitStack() as theirs:
+                ours, descriptors = list[int](), [data.fileno(), control.fileno(), shared.fileno()]
+                for reading, writing in (os.pipe() for _ in STREAMS):
+                    on_error.callback(os.close, reading)
+                    theirs.callback(os.close, writing)
+                    ours.append(reading)
+                    descriptors.append(writing)
+                socket.send_fds(server, [b"w"], descriptors)
             on_error.pop_all()
+        self._pipes = Pipes(ours)
         self._control.setblocking(False)
         self._loop.add_reader(self._control.fileno(), self._on_exit)
 
@@ -60,20 +92,50 @@ class ProcessWorker:
         """The position of the task that began last."""
         return self._shared[RUNNING]
 
-    def start(self, order: Order) -> None:
-        """Send an order."""
-        self._shared[RUNNING] = self._shared[INTERRUPTED] = -1
+    def suits(self, scope: Scope) -> bool:
+        """Return whether the worker can serve a scope: it has no other version of any of its modules."""
+        assert self._scope is not None
+        program, before = scope.program, self._scope.program
+        if self.group != scope.group or self.owner not in (None, scope.submitter):
+            return False
+        if program is None or before is None or program.modules is before.modules:
+            return (program is None) == (before is None)
+        return all(self._modules.get(name, sent)[0] == sent[0] for name, sent in program.modules.items())
+
+    def enter(self, scope: Scope) -> None:
+        """Tell the process what is new in a scope, and follow the node's working directory and import path."""
+        before, self._scope, self.group = self._scope, scope, scope.group
+        self.owner = scope.submitter if scope.group else self.owner
+        self._pipes.deliver, self._pipes.is_bounded = scope.deliver, scope.is_remote
         place = ["", *sys.path]
         with contextlib.suppress(OSError):
             place[0] = os.getcwd()
-        if self._writer is not None and not self._writer.is_closing():
-            self._writer.write(framed((tuple(order), None if place == self._place else place)))
-        self._place = place
+        program = scope.program or Program({}, {}, None)
+        is_same = before is not None and before.program is scope.program and before.is_redirected == scope.is_redirected
+        if not is_same or place != self._place:
+            known, self._place = self._modules, place
+            new = {name: sent for name, sent in program.modules.items() if known.get(name, " ")[0] != sent[0]}
+            known.update(new)
+            self._write([program._replace(modules=new), scope.is_redirected, place])
+
+    def start(self, order: Order) -> None:
+        """Send an order."""
+        self._shared[RUNNING] = self._shared[INTERRUPTED] = -1
+        self._orders += 1
+        self.is_spent |= 0 < order.tasks_per_worker <= self._orders
+        self._write(tuple(order))
 
     async def next_event(self) -> Event:
         """Wait for the next event."""
-        event: Event = await self._receive()
-        return event
+        assert self._scope is not None
+        while type(event := await self._receive()) is str and event in (PRIVATE, SPENT):
+            self.owner, self.is_spent = self._scope.submitter, self.is_spent or event == SPENT
+        self._pipes.drain()
+        if self._doomed is not None and type(event) is Report and not event.remaining:
+            if self._pid and (self._doomed or groups_below(self._pid)):
+                self.kill()  # a worker whose tasks have left nothing running keeps its state
+            self._doomed = None
+        return cast("Event", event)
 
     def cut(self) -> None:
         """Ask for the results so far, and for the tasks that have not begun."""
@@ -84,13 +146,16 @@ class ProcessWorker:
         """Raise `CancelledError` in the task at `position`."""
         self._shared[INTERRUPTED] = position
         if self._pid:
+            if self._doomed is None:
+                self._doomed = groups_below(self._pid) - {self._pid}
             with contextlib.suppress(OSError):
                 os.kill(self._pid, INTERRUPT)
 
     def kill(self) -> None:
         """Kill the process and its children."""
-        if self._pid:
-            kill_group(self._pid)
+        self.is_spent = True
+        for group in (self._pid, *(self._doomed or ())) if self._pid else ():
+            kill_group(group)
 
     def close(self) -> None:
         """Close the data socket. An idle worker then exits."""
@@ -105,7 +170,12 @@ class ProcessWorker:
             self._pid = 0
             self._loop.remove_reader(self._control.fileno())
             self._control.close()
+            self._pipes.close()
             self.ended.set_result(how)
+
+    def _write(self, message: object) -> None:
+        if self._writer is not None and not self._writer.is_closing():
+            self._writer.write(framed(message))
 
     async def _receive(self) -> Any:
         try:
@@ -130,4 +200,6 @@ class ProcessWorker:
         else:
             names = {-number: number.name for number in signal.Signals}
             killed = f"was killed by signal {-code} ({names.get(code, 'unnamed')})"
-            self.forget(killed if code < 0 else f"ended with exit code {code}")
+            crash = bytes(self._memory[POSITIONS_BYTES:]).rstrip(b"\0").decode(errors="replace")
+            traceback = crash.partition("\nExtension modules:")[0].replace("\n\n", "\n")
+            self.forget(f"{killed}\n{traceback}".strip() if code < 0 else f"ended with exit code {code}")

@@ -16,7 +16,7 @@ from ...actors.ref import CallOptions, UnknownRef, unknown_messages
 from .capacity import TASKS
 from .dispatcher import Argument, Packing
 from .exposed import CANCEL, RUN, TASK_KEY, not_exposed
-from .jobs import PAYLOAD_BYTES, Job, Sink, Span, TaskOptions
+from .jobs import PAYLOAD_BYTES, Group, Job, Sink, Span, TaskOptions
 from .options import checked_options, declaration_of, name_of, unwrapped
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class PlainPacking:
 class Relay:
     """Sends tasks one by one."""
 
-    slots = AT_ONCE
+    slots = most_slots = AT_ONCE
 
     def __init__(self, host: Host, codec: Codec, send: Send, task_bytes: int) -> None:
         """Run on the loop of `host`, and pack with a `codec` of its own."""
@@ -103,6 +103,9 @@ class Relay:
         for sending, span in self._sent.items():
             if span.sink is sink:
                 sending.cancel()
+
+    def disband(self, group: Group) -> None:
+        """Do nothing: `PlainPacking` has refused all tasks of the group."""
 
     def stop(self, why: str) -> None:
         """Fail all tasks."""

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ...discovery.member import Member, View
-from .capacity import TASKS, Capacity, Hello, divide
+from .capacity import REVISION, TASKS, Capacity, Hello, divide
 from .channels import PIECE_BYTES, Channel, Channels
 
 
@@ -58,10 +58,17 @@ class Roster:
     def reserve(self, change: int) -> None:
         """Change the number of this node's slots that tasks cannot use."""
         hello = self.hellos[self.me]
-        self.hellos[self.me] = hello = hello._replace(reserved=hello.reserved + change)
-        for node in self._channels.open:
-            self._channels.send(node, "hello", *hello)
-        self._update()
+        self._announce(hello._replace(reserved=hello.reserved + change))
+
+    def make_up(self, slots: int) -> None:
+        """Give this node the slots that the cluster lacks to have this many, unless its number is configured."""
+        hello, missing = self.hellos[self.me], slots - sum(it.resources.slots for it in self.capacities.values())
+        if hello.slots is None and missing > 0:
+            self._announce(hello._replace(slots=self.capacities[self.me].resources.slots + missing))
+
+    def is_current(self, node: str) -> bool:
+        """Return whether a node is known to be of this release or a later one."""
+        return node in self.hellos and self.hellos[node].revision >= REVISION
 
     def pickles_with(self, node: str) -> bool:
         """Return whether this node and `node` may load each other's pickles."""
@@ -86,6 +93,12 @@ class Roster:
         self.awaited.clear()
         self._changed.set()
 
+    def _announce(self, hello: Hello) -> None:
+        self.hellos[self.me] = hello
+        for node in self._channels.open:
+            self._channels.send(node, "hello", *hello)
+        self._update()
+
     def _on_hello(self, node: str, *fields: Any) -> None:
         self.hellos[node] = hello = Hello(*fields[: len(Hello._fields)])
         limit = min(hello.max_message_bytes, self.hellos[self.me].max_message_bytes)
@@ -99,7 +112,12 @@ class Roster:
             if (node in self.hellos or node in self.awaited) and (node == self.me or not member.leaving)
         }
         self.capacities = {
-            node: Capacity(resources, self._members[node].labels, node in self.awaited or self.pickles_with(node))
+            node: Capacity(
+                resources,
+                self._members[node].labels,
+                node in self.awaited or self.pickles_with(node),
+                node in self.awaited or self.is_current(node),
+            )
             for node, resources in divide(hellos).items()
         }
         self._changed.set()

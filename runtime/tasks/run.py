@@ -22,7 +22,6 @@ class Run:
     Attributes:
         done: The number of tasks that have been reported.
         remaining: The number of further tasks that the worker has.
-        by_value: If this node has pickled the order itself, the modules that it has pickled by value.
         killed_for: The position of the task for which this node has killed the worker.
     """
 
@@ -31,7 +30,6 @@ class Run:
         self.ticket, self.order, self.submitter = ticket, order, ticket.offer.node
         self.done, self.remaining = 0, len(order.payloads)
         self.cancelled: list[list[int]] = []
-        self.by_value: tuple[str, ...] | None = None
         self.is_late = self.is_orphaned = False
         self.killed_for: int | None = None
         self.task: asyncio.Task[None] | None = None

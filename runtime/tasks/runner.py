@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -11,12 +13,13 @@ from ringcast.errors import CallTimeout, Unreachable
 
 from .capacity import Resources
 from .channels import Channels
-from .execution import BEGUN, Death, Order, Refusal, Refused, Report, Worker
+from .execution import BEGUN, Death, Notice, Order, Refusal, Refused, Report, Scope, Worker
 from .jobs import ERROR_BYTES, Payload, handles_in
 from .loop_worker import LoopWorker
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
+from .programs import Programs
 from .roster import Roster
 from .run import Run
 from .slots import HOLD_SECONDS, Slots, Ticket
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
 
 _ALL_BACK = Report([], 0, 0.0, 0)
+_OTHER_CODE = "a task's code differs from the submitter's; the node runs the version in its file"
 
 
 class Runner:
@@ -39,15 +43,15 @@ class Runner:
         transfers: Transfers,
         packer: Packer,
         plain: Plain,
+        programs: Programs,
         pool: WorkerPool,
     ) -> None:
         """Register the handlers of submitters' messages."""
         self._host, self._channels, self._roster, self._transfers = host, channels, roster, transfers
-        self._packer, self._plain, self._pool = packer, plain, pool
+        self._packer, self._plain, self._programs, self._pool = packer, plain, programs, pool
         self.slots = Slots()
         self.runs: dict[int, Run] = {}
         self.tasks_run = self.workers_lost = 0
-        self._differing: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
         self._is_leaving = False
@@ -57,6 +61,7 @@ class Runner:
             chunk=self._on_chunk,
             nothing=self._on_nothing,
             cancel=self._on_cancel,
+            disband=self._on_disband,
         )
 
     def advance(self) -> None:
@@ -88,6 +93,7 @@ class Runner:
                 run.cancel()
         for ticket in self.slots.forget(node):
             self._finish(ticket)
+        self._on_disband(node, None)
 
     def leave(self) -> None:
         """Take no more tasks from other nodes, and give back those that have not begun."""
@@ -134,6 +140,10 @@ class Runner:
         if number in self.runs:
             self.runs[number].cancel(ranges)
 
+    def _on_disband(self, node: str, group: str | None) -> None:
+        if self._pool.has_processes:
+            self._pool.disband(node, group)
+
     def _expire(self) -> None:
         self._timer = None
         for ticket in self.slots.expire(monotonic()):
@@ -156,14 +166,15 @@ class Runner:
         slots = run.ticket.offer.needs.slots
         try:
             if not self._roster.pickles_with(run.submitter):
-                run.by_value = self._plain.lacks
                 run.order = self._plain.decode_order(run.order, is_for_loop=not slots)
             await self._fetch(run)
             worker: Worker
             if slots:
                 is_for_dask = run.order.name.startswith("dask.")
-                worker = await self._pool.acquire(slots, self.slots.total.slots, is_for_dask=is_for_dask)
+                most, scope = self.slots.total.slots, self._scope(run)
+                worker = await self._pool.acquire(slots, most, is_for_dask=is_for_dask, scope=scope)
             else:
+                self._programs.stand_in(run.submitter)
                 worker = LoopWorker(self._packer)
             is_usable = False
             try:
@@ -185,10 +196,23 @@ class Runner:
             self._finish(run.ticket)
             self.advance()
 
+    def _listener(self, run: Run) -> str:
+        """Return the node that shows a run's output and warnings. A submitter of an earlier release takes none."""
+        return run.submitter if self._roster.is_current(run.submitter) else self._roster.me
+
+    def _scope(self, run: Run) -> Scope:
+        listener = self._listener(run)
+        is_remote = listener != self._roster.me
+        is_redirected = is_remote or sys.stdout is not sys.__stdout__  # as in a notebook
+        deliver = partial(self._channels.send, listener, "output")
+        return Scope(
+            run.submitter, self._programs.of(run.submitter), run.order.group, is_redirected, is_remote, deliver
+        )
+
     async def _fetch(self, run: Run) -> None:
         """Fetch the files of an order. If one is lost, shorten the order, or raise if the first task needs it."""
         order = run.order
-        for handle in handles_in(order.function):
+        for handle in (*handles_in(order.initializer), *handles_in(order.function)):
             await self._transfers.fetch(handle)
         for position, payload in enumerate(order.payloads if list in map(type, order.payloads) else ()):
             try:
@@ -207,7 +231,10 @@ class Runner:
             return True
         run.start(worker)
         while run.remaining:
-            match event := await worker.next_event():
+            event = await worker.next_event()
+            for notice in self._programs.differences(run.submitter) if type(worker) is LoopWorker else ():
+                self._tell(run, notice)
+            match event:
                 case Report():
                     run.done, run.remaining = run.done + len(event.results), event.remaining
                     self.tasks_run += len(event.results)
@@ -217,28 +244,21 @@ class Runner:
                         self._discard(event.results)
                     await self._report(run, self._timed_out(run) if run.is_late and not run.remaining else event)
                 case Refusal():
-                    self._refused(run, event)
+                    self._send(run, "refusal", *event)
                     break
                 case Death():
                     await self._died(run, worker.position, event.how)
                     return False
+                case Notice():
+                    self._tell(run, event)
                 case _ if event == BEGUN:
                     run.begun()
                 case _:
-                    self._warn_of_other_code(run)
+                    self._tell(run, Notice(_OTHER_CODE, {"function": run.order.name}))
         return run.killed_for is None
 
-    def _refused(self, run: Run, refusal: Refusal) -> None:
-        if run.by_value is not None and refusal.module and self._plain.learn(refusal.module, run.by_value):
-            self._send(run, "report", *_ALL_BACK)
-        else:
-            self._send(run, "refusal", *refusal)
-
-    def _warn_of_other_code(self, run: Run) -> None:
-        if run.order.name not in self._differing:
-            self._differing.add(run.order.name)
-            what = "a task's code differs from the submitter's; this node runs its own"
-            self._host.log.warning(what, function=run.order.name, submitter=run.submitter)
+    def _tell(self, run: Run, notice: Notice) -> None:
+        self._channels.send(self._listener(run), "notice", *notice)
 
     async def _died(self, run: Run, position: int, how: str) -> None:
         if run.killed_for is None:

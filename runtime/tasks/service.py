@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
 
-from .capacity import TASKS, Hello
+from .capacity import REVISION, TASKS, Hello
 from .folders import remove_abandoned
 from .hardware import hardware
 from .kept import fetchers
@@ -46,7 +46,7 @@ class TaskService:
         allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
         limits = config.task_slots, 0, config.task_memory, config.async_tasks
         machine, cores, memory = hardware()
-        self._hello = Hello(machine, cores, memory, *limits, allows_pickle, config.max_message_bytes)
+        self._hello = Hello(machine, cores, memory, *limits, allows_pickle, config.max_message_bytes, REVISION)
         self.features = {} if trust.is_limited else {TASKS: self._hello.summary}
         calls.verbs["tasks.deliver"] = self._deliver
         fetchers[self] = None
@@ -92,6 +92,11 @@ class TaskService:
         The block begins when running tasks have freed them, and is given their number, which may be 0.
         """
         return self._started().reserve(_checked_slots(most))
+
+    def make_up(self, slots: int) -> None:
+        """See `Roster.make_up`."""
+        if not self._trust.is_limited:
+            self._started().roster.make_up(slots)
 
     def dask_cluster(self, certificate: str, key: str, slots: int | None) -> AbstractAsyncContextManager[str]:
         """See `ringcast.dask.cluster`. All of Dask's connections use this self-signed certificate (PEM)."""

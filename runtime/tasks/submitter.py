@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import itertools
+import logging
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -17,11 +19,14 @@ from .capacity import Demand, Resources
 from .channels import Channels
 from .dask_pool import DiskShuffles
 from .dispatcher import Packing
-from .execution import Refused
-from .jobs import Failed, Job, Payload, Sink, Span, TaskOptions
+from .execution import EARLIER_FIELDS, Refused
+from .groups import broken_by
+from .jobs import Failed, Group, Job, Payload, Proxy, Sink, Span, TaskOptions
 from .orders import Orders
+from .output import show
 from .packing import Packer
 from .plain import Plain
+from .programs import Programs
 from .roster import Roster
 from .transfers import Transfers
 
@@ -34,6 +39,13 @@ WARN_SECONDS = 10.0
 SWEPT_AT_ONCE = 1000
 """Cancelled tasks are removed from a longer lane only periodically, because that takes a pass over the lane."""
 
+NOTICES_MAX = 100
+"""How many different warnings of one node are logged."""
+
+_PROXY_REFUSED = (
+    "has a proxy of a multiprocessing manager, which works only on the submitter's node, and that cannot run the task: "
+    "give it slots, or return the values as results"
+)
 _INDIRECT = frozenset({list, dict})
 
 
@@ -48,12 +60,14 @@ class Submitter:
         transfers: Transfers,
         packer: Packer,
         plain: Plain,
+        programs: Programs,
         task_bytes: int,
     ) -> None:
         """Register the handlers of runners' messages."""
         self._channels, self._roster, self._transfers = channels, roster, transfers
         self._packer, self._plain, self._log = packer, plain, host.log
-        self._orders = Orders(packer, transfers, DiskShuffles(self._able))
+        self._programs, self._shuffles = programs, DiskShuffles(self._able)
+        self._orders = Orders(packer, transfers, self._shuffles)
         self.packing: Packing = self._orders
         self.loop, self.task_bytes = host.loop, task_bytes
         self.listeners: dict[Callable[[], None], None] = {}
@@ -62,12 +76,18 @@ class Submitter:
         self.chunks: dict[tuple[str, int], Chunk] = {}
         self.tasks_again = 0
         self._delayed: dict[Span, asyncio.TimerHandle] = {}
+        self._noticed: dict[str, set[str]] = {}
         self._random = random.Random()
         self._context = contextvars.Context()
         self._changed = asyncio.Event()
         self._is_due = self._is_ticking = self._has_cancels = self._needs_sweep = False
         channels.handlers.update(
-            request=self._on_request, report=self._on_report, refusal=self._on_refusal, death=self._on_death
+            request=self._on_request,
+            report=self._on_report,
+            refusal=self._on_refusal,
+            death=self._on_death,
+            output=self._on_output,
+            notice=self._on_notice,
         )
 
     @property
@@ -79,6 +99,11 @@ class Submitter:
     def slots(self) -> int:
         """The number of slots in the cluster."""
         return sum(capacity.resources.slots for capacity in self.backlog.capacities.values())
+
+    @property
+    def most_slots(self) -> int:
+        """The number of slots of the largest node."""
+        return max((capacity.resources.slots for capacity in self.backlog.capacities.values()), default=0)
 
     def width(self, job: Job) -> int:
         """Return how many of a job's tasks can run at once."""
@@ -94,6 +119,12 @@ class Submitter:
         sink.is_cancelled = self._has_cancels = self._needs_sweep = True
         self._advance_soon()
 
+    def disband(self, group: Group) -> None:
+        """End the workers that are kept for a group."""
+        group.holds = ()
+        for node in self._roster.hellos:
+            self._channels.send(node, "disband", group.name)
+
     def members_changed(self) -> None:
         """Follow the roster."""
         self.backlog.capacities = self._roster.capacities
@@ -104,12 +135,13 @@ class Submitter:
     def lost(self, node: str) -> None:
         """Retry or fail the tasks that were on a node that is gone."""
         self.backlog.forget(node)
-        self._orders.forget(node)
+        self._shuffles.lost(node)
+        self._noticed.pop(node, None)
         for lane in self.backlog.lanes.values():
             if lane.demand.only == node:  # at once, as the node may return without its files
                 self._fail_stranded(lane)
         for key in [key for key in reversed(self.chunks) if key[0] == node]:
-            for span in reversed(self.chunks.pop(key).spans):
+            for span in reversed(self._end(*key).spans):
                 what = f"task {span.job.name} was on node {node}, which has left or was lost; {_no_retry(span)}"
                 self._retry(span, Unreachable(what, method=span.job.name, node=node))
 
@@ -143,6 +175,10 @@ class Submitter:
             needs = Resources(0, options.memory, 1) if job.is_async else Resources(options.slots, options.memory)
             only = self._roster.me if options.is_local else options.node
             job.demand = Demand(needs, options.labels, only, not job.is_declared)
+            if (group := options.group) is not None:
+                is_kept_apart = bool(group.name) and not job.is_async
+                sends_code = job.demand.sends_code or (is_kept_apart and group.initializer is not None)
+                job.demand = job.demand._replace(quota=group.quota, needs_current=is_kept_apart, sends_code=sends_code)
         return job.demand
 
     def _able(self, options: TaskOptions) -> list[str]:
@@ -153,12 +189,19 @@ class Submitter:
         if self.stopped is not None:
             certainty = MAYBE_EXECUTED if span.was_sent else NOT_SENT
             span.fail(NodeStopped(f"task {span.job.name}: {self.stopped}", certainty=certainty, method=span.job.name))
+        elif (group := span.job.options.group) is not None and group.failure is not None:
+            span.fail(broken_by(group.failure))
         elif not span.sink.is_cancelled:
             demand = self._demand(span.job)
+            if (span.holds or span.job.holds or group) and _has_proxy(span):
+                demand = demand._replace(only=self._roster.me)
+                if not self.backlog.able(demand):
+                    return span.fail(CodecError(f"task {span.job.name} {_PROXY_REFUSED}"))
             if span.prefers or span.refusals:
                 demand = demand._replace(prefers=span.prefers, refused_by=tuple(sorted(span.refusals or ())))
             self.backlog.add(span, demand, now, is_first=is_first)
             self._advance_soon()
+        return None
 
     def _put_back(self, spans: list[Span]) -> None:
         for span in reversed(spans):
@@ -237,15 +280,40 @@ class Submitter:
         while (chunk := self.backlog.take(lane, node, monotonic())) is not None:
             self.chunks[node, number] = chunk
             try:
-                order = self._orders.order(chunk, node)
-                if not self._roster.pickles_with(node):
-                    order = self._plain.encode_order(order)
+                order = self._order(chunk, node)
             except Refused as refused:
                 self._on_refusal(node, number, *refused.args[0])
             else:
                 self._channels.send(node, "chunk", number, *order)
                 return
         self._channels.send(node, "nothing", number)
+
+    def _order(self, chunk: Chunk, node: str) -> tuple[Any, ...]:
+        """Return the fields of a chunk's order in the form that a node takes, or raise `Refused`."""
+        order, is_current = self._orders.order(chunk), self._roster.is_current(node)
+        if not self._roster.pickles_with(node):
+            order = self._plain.encode_order(order)
+        elif not is_current:
+            order = order._replace(function=self._programs.with_installer(order.function, id(chunk.job), chunk.holds))
+        self._programs.send(node)
+        return order if is_current else order[:EARLIER_FIELDS]
+
+    def _end(self, node: str, number: int) -> Chunk:
+        chunk = self.chunks.pop((node, number))
+        chunk.end()
+        self._changed.set()
+        if chunk.quota is not None:
+            self._advance_soon()
+        return chunk
+
+    def _on_output(self, node: str, stream: str, text: str) -> None:
+        show(None if node == self._roster.me else node, stream, text)
+
+    def _on_notice(self, node: str, what: str, fields: dict[str, str]) -> None:
+        noticed = self._noticed.setdefault(node, set())
+        if (key := f"{what} {fields}") not in noticed and len(noticed) < NOTICES_MAX:
+            noticed.add(key)
+            self._log.warning(what, peer=node, **fields)
 
     def _on_report(self, node: str, number: int, results: list[Any], size: int, seconds: float, remaining: int) -> None:
         chunk = self.chunks[node, number]
@@ -257,8 +325,7 @@ class Submitter:
         finished = chunk.pop(len(results))
         self._put_back(chunk.trim(remaining))
         if not remaining:
-            del self.chunks[node, number]
-            self._changed.set()
+            self._end(node, number)
         are_direct, end = _INDIRECT.isdisjoint(map(type, results)), 0
         for span in finished:
             start, end = end, end + len(span.payloads)
@@ -273,7 +340,10 @@ class Submitter:
         options = span.job.options
         if result.__class__ is dict:
             error = self._packer.load_error(result)
-            if isinstance(error, options.retry_on):
+            if "initializer" in result and options.group is not None:
+                self._break(options.group, error)
+                span.fail(broken_by(error))
+            elif isinstance(error, options.retry_on):
                 self._retry(span, error, Backoff().delay(span.failures + 1, self._random))
             else:
                 span.fail(error)
@@ -281,6 +351,14 @@ class Submitter:
         if result.__class__ is list:
             result = self._transfers.own(result[0]) if options.keep else self._take_file(result[0])
         span.sink.deliver(span.index, [result], size)
+
+    def _break(self, group: Group, failure: BaseException) -> None:
+        """Fail the waiting tasks of a group whose initializer has raised."""
+        if group.failure is None:
+            group.failure = failure
+            logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=failure)
+            for lane in [lane for lane in self.backlog.lanes.values() if lane.demand.quota is group.quota]:
+                self._put_back(self.backlog.remove(lane))
 
     def _take_file(self, handle: str) -> bytearray | Failed:
         try:
@@ -291,8 +369,10 @@ class Submitter:
             self._transfers.remove(handle)
 
     def _on_refusal(self, node: str, number: int, tasks: int, why: str, module: str | None, is_forbidden: bool) -> None:
-        chunk = self.chunks.pop((node, number))
-        refused = [] if module is not None and self._orders.learn(chunk, node, module) else chunk.pop(tasks)
+        chunk = self._end(node, number)
+        refused = chunk.pop(tasks)
+        if module is not None:
+            self._on_notice(node, "a node lacks a module, and leaves its tasks to the others", {"reason": why})
         for span in refused:
             error = (NotAllowed if is_forbidden else CodecError)(f"node {node} cannot run task {span.job.name}: {why}")
             span.refusals = {**(span.refusals or {}), node: error}
@@ -300,11 +380,11 @@ class Submitter:
         self._advance_soon()
 
     def _on_death(self, node: str, number: int, offset: int, how: str) -> None:
-        chunk = self.chunks.pop((node, number))
+        chunk, (how, _, traceback) = self._end(node, number), how.partition("\n")
         before, blamed = chunk.pop(offset), chunk.pop(1)
         self._put_back(list(chunk.spans))
         for span in blamed:
-            what = f"the worker of task {span.job.name} on node {node} {how}; {_no_retry(span)}"
+            what = f"the worker of task {span.job.name} on node {node} {how}; {_no_retry(span)}\n{traceback}".strip()
             self._retry(span, WorkerLost(what, method=span.job.name, node=node))
         self._put_back(before)
         self._advance_soon()
@@ -324,6 +404,11 @@ class Submitter:
     def _resume(self, span: Span) -> None:
         self._delayed.pop(span).cancel()
         self._put_back([span])
+
+
+def _has_proxy(span: Span) -> bool:
+    group = span.job.options.group
+    return Proxy in map(type, itertools.chain(span.holds, span.job.holds, group.holds if group else ()))
 
 
 def _no_retry(span: Span) -> str:

@@ -2,15 +2,19 @@
 
 The main thread reads orders from the data socket and runs them. A second thread waits on the control socket, so that
 results leave and unstarted tasks go back while a long task runs. Two integers are shared with the node: the position of
-the running task, which shows the culprit after a crash, and the position that an interrupt is meant for.
+the running task, which shows the culprit after a crash, and the position that an interrupt is meant for. Behind
+them in the same file, a crash leaves its Python traceback.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import faulthandler
+import functools
 import importlib
 import mmap
+import multiprocessing
 import os
 import pickle
 import signal
@@ -18,7 +22,7 @@ import socket
 import sys
 import threading
 from collections import deque
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ringcast.clock import monotonic
 
@@ -26,6 +30,7 @@ from .execution import (
     BEGUN,
     DIFFERS,
     Order,
+    Program,
     Refused,
     completed,
     detached_ref,
@@ -36,22 +41,33 @@ from .execution import (
 from .files import Files
 from .folders import leave_shuffles_to
 from .functions import differs
+from .importer import Importer, SentLoader
 from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
+from .output import STREAMS, Outlet
 from .packing import Packer
+from .script_state import ScriptState
+from .sources import survey
 
 RUNNING, INTERRUPTED = 0, 1
-SHARED_BYTES = 16
+POSITIONS_BYTES, SHARED_BYTES = 16, 1 << 14
+DESCRIPTORS = 3 + len(STREAMS)
 INTERRUPT = signal.SIGUSR1
 LENGTH_BYTES = 8
 
+PRIVATE = "private"
+"""The worker has imported a module of an application from its own machine. A later submitter may have edited that."""
+SPENT = "spent"
+"""The worker's initializer has failed."""
+
 
 class Setup(NamedTuple):
-    """The first message to a worker."""
+    """The first message to a worker. With the node's `authkey`, it can use the proxies of the node's managers."""
 
     node: str
     folders: list[str]
     environment: dict[str, str]
     argv: list[str]
+    authkey: bytes
 
 
 def framed(message: object) -> bytes:
@@ -65,11 +81,18 @@ class WorkerMain:
 
     is_this_process = False
 
-    def __init__(self, data: int, control: int, shared: int) -> None:
+    def __init__(self, data: int, control: int, shared: int, *pipes: int) -> None:
         """Take over these file descriptors."""
         self._data, self._control = socket.socket(fileno=data), control
         self._input = self._data.makefile("rb")
-        self._shared = memoryview(mmap.mmap(shared, SHARED_BYTES)).cast("q")
+        self._shared = memoryview(mmap.mmap(shared, POSITIONS_BYTES)).cast("q")
+        os.lseek(shared, POSITIONS_BYTES, os.SEEK_SET)
+        faulthandler.enable(shared, all_threads=False)
+        self._outlet, self._importer, self._scripts = Outlet(pipes), Importer(is_first=True), ScriptState()
+        self._program = Program({}, {}, None)
+        self._resident = frozenset(sys.modules)
+        self._surveyed = len(sys.modules)
+        self._folder, self._has_moved, self._is_initialized = "", False, False
         self._lock = threading.Lock()
         self._unstarted: deque[Payload] = deque()
         self._results: list[Payload] = []
@@ -87,51 +110,119 @@ class WorkerMain:
             os.environ.update(setup.environment)
             sys.argv = setup.argv
             self._packer = Packer(setup.node, Files(setup.folders), detached_ref)
+            self._packer.scripts = self._scripts
+            vars(sys.modules["__main__"]).pop("main", None)
+            self._scripts.stand_in_for(sys.modules["__main__"])
+            multiprocessing.current_process().authkey = setup.authkey
+            self._watch_folder()
             signal.signal(INTERRUPT, self._on_interrupt)
             threading.Thread(target=self._serve_cuts, name="ringcast-worker", daemon=True).start()
             self._data.sendall(framed(os.getpid()))
             while True:
-                self._run(*self._next_order())
+                self._serve(self._receive())
                 leave_shuffles_to(setup.folders[-1])
 
     def _receive(self) -> Any:
         return pickle.loads(self._input.read(int.from_bytes(self._input.read(LENGTH_BYTES))))
 
-    def _next_order(self) -> tuple[Order, list[str] | None]:
-        fields, place = self._receive()
-        return Order(*fields), place
+    def _serve(self, message: Any) -> None:
+        if type(message) is tuple:
+            self._run(Order(*cast("Any", message)))
+        else:
+            self._enter(*message)
+
+    def _enter(self, program: Program, is_redirected: bool, place: list[str]) -> None:
+        """Take the modules that are new, and the node's working directory and import path."""
+        if not self._is_initialized:  # what an initializer has set remains
+            self._folder, sys.path[:] = place[0], place[1:]
+            self._return_to_folder()
+        self._importer.update(program.modules)
+        self._outlet.redirect(is_redirected)
+        if program.levels is not None:
+            self._outlet.follow(program.levels)
+        if program.versions != self._program.versions:
+            self._surveyed = 0
+        self._program = program
+
+    def _watch_folder(self) -> None:
+        """Notice when a task changes the working directory. Asking for it after each task would be slow."""
+        change = self._change_folder = os.chdir
+
+        @functools.wraps(change)
+        def chdir(path: Any) -> None:
+            change(path)
+            self._has_moved = True
+
+        os.chdir = vars(sys.modules[os.name])["chdir"] = chdir
+
+    def _return_to_folder(self) -> None:
+        self._has_moved = False
+        with contextlib.suppress(OSError):
+            self._change_folder(self._folder)
+
+    def _survey(self) -> None:
+        """Tell the node of imports that the submitter's program does not account for."""
+        if self._surveyed != len(sys.modules):
+            own, versions = survey()
+            self._surveyed = len(sys.modules)
+            new = [names for name, names in own.items() if name not in self._resident]
+            if any(type(names.get("__loader__")) is not SentLoader for names in new):
+                self._send(PRIVATE)
+            for notice in self._program.other_versions(
+                {n: it for n, it in versions.items() if n not in self._resident}
+            ):
+                self._send(notice)
 
     def _send(self, event: object) -> None:
         with self._lock:
             self._data.sendall(framed(event))
 
-    def _run(self, order: Order, place: list[str] | None) -> None:
-        """Run an order. `place` is the node's working directory and import path, if they have changed."""
+    def _run(self, order: Order) -> None:
         self._shared[RUNNING] = 0
         self._classes.clear()
-        if place is not None:
-            with contextlib.suppress(OSError):
-                os.chdir(place[0])
-            sys.path[:] = place[1:]
         with self._lock:
             self._unstarted, self._results = deque(order.payloads), []
             first = self._unstarted.popleft()  # never given back, so that every chunk makes progress
             self._kept, self._reported, self._bytes, self._reported_bytes = len(order.payloads), 0, 0, 0
             self._since = monotonic()
         try:
-            if self._function[0] != order.function:
-                self._function = order.function, load_function(self._packer, order)
-                self._since = monotonic()
-                if differs(self._function[1], order.digest):
-                    self._send(DIFFERS)
-            self._call_all(order, self._function[1], first)
+            if order.initializer is None or self._is_initialized or self._initialize(order):
+                self._call_all(order, self._loaded(order), first)
         except Refused as refused:
             importlib.invalidate_caches()  # the module may be installed before the next attempt
             self._report()
             self._kept = 0
             self._send(refused.args[0])
         else:
+            self._survey()
             self._report()
+
+    def _initialize(self, order: Order) -> bool:
+        """Run the initializer, or make its failure the result of the first task and return False."""
+        with self._scripts.initializing():
+            calls = load_function(self._packer, order._replace(function=order.initializer))
+        try:
+            for function, args in calls() if callable(calls) else calls:  # a callable raises why it is not available
+                completed(self._scripts.lasting(function)(*args))
+        except BaseException as error:
+            self._send(SPENT)
+            self._results.append({**self._packer.dump_error(error), "initializer": True})
+            return False
+        with contextlib.suppress(OSError):
+            self._folder = os.getcwd()
+        self._is_initialized, self._since = True, monotonic()
+        return True
+
+    def _loaded(self, order: Order) -> Any:
+        if order.function is None or self._function[0] != order.function:
+            self._scripts.begin_job()
+            self._packer.forget_classes()
+            self._function = None, None
+            function = self._scripts.lasting(load_function(self._packer, order))
+            self._function, self._since = (order.function, function), monotonic()
+            if order.digest and differs(function, order.digest):
+                self._send(DIFFERS)
+        return self._function[1]
 
     def _call_all(self, order: Order, function: Any, payload: Payload) -> None:
         shared, results, next_payload = self._shared, self._results, self._unstarted.popleft
@@ -153,6 +244,8 @@ class WorkerMain:
                 result = self._packer.dump_error(error)
                 self._bytes += ERROR_BYTES
             results.append(result)
+            if self._has_moved:
+                self._return_to_folder()
             try:
                 payload = next_payload()
             except IndexError:
@@ -165,7 +258,7 @@ class WorkerMain:
             self._send(BEGUN)
         self._is_calling = True
         self._on_interrupt()
-        return function(*args, **kwargs)
+        return self._scripts.lasting(function)(*args, **kwargs)
 
     def _dump(self, order: Order, result: object) -> Payload:
         self._is_calling = False

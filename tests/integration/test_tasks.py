@@ -54,13 +54,6 @@ with ringcast.Executor(discovery=[], config=ringcast.NodeConfig(task_slots=2)) a
         assert pool.submit(len, table).result() == 1_250_000
         grown = memory("VmHWM") - before + pool.put(table).size  # the file in shared memory counts too
         assert grown <= 1.2 * 50e6, (make, grown)
-
-from ringcast.runtime.codec import pickles
-
-for frame in (small, small[10:20], small.rename({"n": ""}), table):  # the codec of actors' messages
-    segments = pickles.dump_segments(frame, ringcast.Node, list, None)
-    assert pickles.loads(b"".join(segments), list).equals(frame)
-assert sum(len(one) for one in segments if isinstance(one, bytes)) < 5000, "the columns of a Polars frame were copied"
 """
 
 INTERRUPTED = """

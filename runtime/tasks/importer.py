@@ -1,0 +1,98 @@
+"""`Importer`: imports a submitter's modules from the source that it has sent.
+
+This file imports nothing of ringcast, because it is itself sent to nodes of an earlier release; see `programs`.
+"""
+
+from __future__ import annotations
+
+import linecache
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import decode_source
+from types import CodeType, ModuleType
+from typing import Any
+
+Sent = tuple[str, bytes, bool, bytes]
+"""A module's digest, its path at the submitter, whether it is a package, and its source."""
+
+Modules = Mapping[str, Sent]
+
+
+class SentLoader(SourceFileLoader):
+    """Loads the sent source, whatever the file at its path contains."""
+
+    def __init__(self, name: str, path: str, sent: Sent) -> None:
+        """Let the module have `path` as its ``__file__``."""
+        super().__init__(name, path)
+        self.digest, _, _, self._source = sent
+
+    def get_data(self, path: str) -> bytes:
+        """Return the source, or the content of a data file."""
+        return self._source if path == self.path else super().get_data(path)
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Compile the source, and let tracebacks show it."""
+        lines = [f"{line}\n" for line in decode_source(self._source).split("\n")]
+        linecache.cache[self.path] = len(self._source), None, lines, self.path
+        return compile(self._source, self.path, "exec", dont_inherit=True)
+
+
+class Importer:
+    """An entry of `sys.meta_path`."""
+
+    def __init__(self, *, is_first: bool) -> None:
+        """With `is_first`, sent modules replace those of this machine. Otherwise they stand in for missing ones."""
+        self.modules: dict[str, Sent] = {}
+        self._is_first = is_first
+        self._resident = frozenset(sys.modules)
+        sys.meta_path.insert(0 if is_first else len(sys.meta_path), self)
+
+    def update(self, modules: Modules) -> None:
+        """Add modules. If one is loaded with other content, unload all sent ones, as they may refer to it."""
+        self.modules.update(modules)
+        loaded = {name: self._digest(name) for name in self.modules if name in sys.modules}
+        ours = [name for name, digest in loaded.items() if digest or (self._is_first and name not in self._resident)]
+        if any(loaded[name] != self.modules[name][0] for name in ours):
+            for name in ours:
+                parent, _, leaf = name.rpartition(".")
+                del sys.modules[name]
+                if parent in sys.modules and parent not in ours:
+                    vars(sys.modules[parent]).pop(leaf, None)
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the spec of a sent module. It takes the place of this machine's copy, to find data files beside it."""
+        sent = self.modules.get(name)
+        if sent is None and not any(other.startswith(f"{name}.") for other in self.modules):
+            return None
+        others = (finder for finder in sys.meta_path if hasattr(finder, "find_spec") and not _is_importer(finder))
+        local = next(filter(None, (finder.find_spec(name, path) for finder in others)), None)
+        if sent is None:  # a folder without `__init__.py`
+            return local or ModuleSpec(name, None, is_package=True)
+        _, origin, is_package, _ = sent
+        file = os.fsdecode(origin)
+        if local and (local.origin or "").endswith(".py") and is_package == bool(local.submodule_search_locations):
+            file = file if os.path.exists(file) else str(local.origin)
+        spec = ModuleSpec(name, SentLoader(name, file, sent), origin=file)
+        spec.has_location = True
+        spec.submodule_search_locations = [os.path.dirname(file)] if is_package else None
+        return spec
+
+    def _digest(self, name: str) -> str | None:
+        loader = getattr(getattr(sys.modules[name], "__spec__", None), "loader", None)
+        return getattr(loader, "digest", None) if type(loader).__name__ == SentLoader.__name__ else None
+
+
+def _is_importer(finder: object) -> bool:
+    return type(finder).__name__ == Importer.__name__ and hasattr(
+        finder, "_resident"
+    )  # also of another copy of this file
+
+
+def stand_in(modules: Modules) -> None:
+    """Let a process that has an application of its own import those of the modules that it lacks."""
+    importer: Any = next(filter(_is_importer, sys.meta_path), None) or Importer(is_first=False)
+    importer.update(modules)

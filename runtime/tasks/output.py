@@ -1,0 +1,206 @@
+"""Carries what tasks print and log from a worker to the submitter.
+
+A worker has three pipes to its node: for its standard output, its standard error, and its log records as lines of JSON.
+Redirecting the descriptors also catches subprocesses and C libraries, and loses nothing when the worker crashes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import functools
+import json
+import logging
+import os
+import select
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, cast
+
+from ringcast.clock import monotonic
+
+STDOUT, STDERR, RECORDS = STREAMS = "stdout", "stderr", "records"
+
+BURST_BYTES, BYTES_PER_SECOND = 1 << 20, 1 << 17
+"""How much of a worker's output may go to another node at once, and in the long run. The rest is dropped."""
+
+LINE_BYTES = 1 << 16
+"""A longer line is broken, and a longer text in a record is cut."""
+
+_MARK_BYTES = 32
+_READ_BYTES = 1 << 16
+_PLAIN = (str, int, float, bool, type(None))
+_PROBE = -7191
+"""A level that nobody uses. A logger remembers whether it is enabled, until any logger's level is set."""
+
+_levels: dict[str, int] = {}
+
+
+def log_levels() -> dict[str, int]:
+    """Return the levels that are set in this process, by logger. It is the same object while nothing changes."""
+    global _levels
+    root = logging.root
+    if _PROBE not in getattr(root, "_cache", ()):
+        root.isEnabledFor(_PROBE)
+        loggers = {**root.manager.loggerDict, "": root}
+        levels = {name: it.level for name, it in loggers.items() if isinstance(it, logging.Logger) and it.level}
+        _levels = _levels if levels == _levels else levels
+    return _levels
+
+
+def show(node: str | None, stream: str, text: str) -> None:
+    """Print or log a task's output at the submitter. `node` is None for its own workers, whose output is not marked."""
+    mark = "" if node is None else f"[{node}] "
+    if stream == RECORDS:
+        for line in text.splitlines():
+            with contextlib.suppress(ValueError):  # the task was interrupted while it wrote the line
+                _handle(json.loads(line), mark)
+        return
+    if mark:
+        text = "".join(f"{mark}{line}\n" for line in text.removesuffix("\n").split("\n"))
+    file = sys.stdout if stream == STDOUT else sys.stderr
+    with contextlib.suppress(AttributeError, OSError, ValueError):  # it is missing or closed
+        encoding = getattr(file, "encoding", None) or "utf-8"
+        file.write(text.encode(encoding, "backslashreplace").decode(encoding))
+        file.flush()
+
+
+def _handle(fields: dict[str, Any], mark: str) -> None:
+    logger = logging.getLogger(None if fields["name"] == "root" else fields["name"])
+    if logger.isEnabledFor(fields["levelno"]):
+        logger.handle(logging.makeLogRecord({**fields, "msg": mark + fields["msg"]}))
+
+
+class Pipes:
+    """The node's end of a worker's pipes. `deliver` is called with a stream's name and whole lines."""
+
+    def __init__(self, descriptors: Sequence[int]) -> None:
+        """Read these descriptors, which are in the order of `STREAMS`."""
+        self.deliver: Callable[[str, str], None] = functools.partial(show, None)
+        self.is_bounded = False
+        self._loop, self._poll = asyncio.get_running_loop(), select.poll()
+        self._streams = dict(zip(descriptors, STREAMS, strict=True))
+        self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
+        self._unfinished: dict[str, bytes] = {}
+        self._allowance, self._since, self._dropped = float(BURST_BYTES), monotonic(), 0
+        for descriptor in descriptors:
+            os.set_blocking(descriptor, False)
+            self._poll.register(descriptor, select.POLLIN)
+            self._loop.add_reader(descriptor, self._read, descriptor)
+
+    def drain(self) -> None:
+        """Deliver what has been written so far, so that it arrives before the result."""
+        for descriptor, _ in self._poll.poll(0):
+            self._read(descriptor)
+        for stream in (STDOUT, STDERR) if self._unfinished else ():
+            self._pass_on(stream, self._unfinished.pop(stream, b""))
+        self._tell_dropped()
+
+    def close(self) -> None:
+        """Deliver the rest, and stop reading."""
+        self.drain()
+        for descriptor in list(self._streams):
+            self._close(descriptor)
+
+    def _read(self, descriptor: int) -> None:
+        try:
+            data = os.read(descriptor, _READ_BYTES)
+        except BlockingIOError:
+            return
+        if not data:
+            return self._close(descriptor)
+        stream = self._streams[descriptor]
+        data = self._unfinished.pop(stream, b"") + data
+        end = data.rfind(b"\n") + 1
+        if len(data) - end > (BURST_BYTES if stream == RECORDS else LINE_BYTES):
+            end = len(data)
+        if end < len(data):
+            self._unfinished[stream] = data[end:]
+        return self._pass_on(stream, data[:end])
+
+    def _pass_on(self, stream: str, data: bytes) -> None:
+        if self.is_bounded and data:
+            now, cost = monotonic(), len(data) + _MARK_BYTES * data.count(b"\n")
+            self._allowance = min(BURST_BYTES, self._allowance + (now - self._since) * BYTES_PER_SECOND)
+            self._since = now
+            if self._allowance <= 0:
+                self._dropped += len(data)
+                return
+            self._allowance -= cost
+            self._tell_dropped()
+        if text := self._decoders[stream].decode(data):
+            self.deliver(stream, text)
+
+    def _tell_dropped(self) -> None:
+        if self._dropped:
+            dropped, self._dropped = self._dropped, 0
+            self.deliver(STDERR, f"ringcast: {dropped} bytes of a task's output were dropped, as it writes too fast\n")
+
+    def _close(self, descriptor: int) -> None:
+        del self._streams[descriptor]
+        self._poll.unregister(descriptor)
+        self._loop.remove_reader(descriptor)
+        os.close(descriptor)
+
+
+class Outlet(logging.Handler):
+    """The worker's end of the pipes, and the handler of the records that the worker has no other handler for."""
+
+    def __init__(self, descriptors: Sequence[int]) -> None:
+        """Change nothing yet."""
+        super().__init__()
+        *self._pipes, records = descriptors
+        self._records = open(records, "w", encoding="ascii", closefd=False)  # noqa: SIM115
+        self._inherited: list[int] = []
+        self._levels: Mapping[str, int] | None = None
+
+    def redirect(self, is_redirected: bool) -> None:
+        """Write standard output and error to the pipes, or to where the node writes its own."""
+        if is_redirected == bool(self._inherited):
+            return
+        with contextlib.suppress(Exception):  # a task may have replaced or closed it
+            cast("Any", sys.stdout).reconfigure(line_buffering=True)
+        if is_redirected:
+            self._inherited = [os.dup(1), os.dup(2)]
+        for number, descriptor in enumerate(self._pipes if is_redirected else self._inherited, 1):
+            os.dup2(descriptor, number)
+        while self._inherited and not is_redirected:
+            os.close(self._inherited.pop())
+
+    def follow(self, levels: Mapping[str, int]) -> None:
+        """Send the records that the submitter's levels let through."""
+        before, self._levels = self._levels, levels
+        if before is None:
+            logging.root.addHandler(self)
+            logging.basicConfig = self._stepping_aside(logging.basicConfig)
+        for name in {*(before or ()), *levels}:
+            if levels.get(name) != (before or {}).get(name):
+                logging.getLogger(name).setLevel(levels.get(name, logging.NOTSET))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write a record to the pipe."""
+        logger: logging.Logger | None = logging.getLogger(record.name)
+        while logger is not None:
+            if any(it is not self and type(it) is not logging.NullHandler for it in logger.handlers):
+                return  # the submitter, whose modules add the same handlers, would repeat it
+            logger = logger.parent
+        try:
+            fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
+            if record.exc_info:
+                fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
+            plain = {name: it if type(it) in _PLAIN else str(it) for name, it in fields.items()}
+            cut = {name: it[:LINE_BYTES] if type(it) is str else it for name, it in plain.items()}
+            print(json.dumps(cut), file=self._records, flush=True)
+        except Exception:
+            self.handleError(record)
+
+    def _stepping_aside(self, configure: Callable[..., None]) -> Callable[..., None]:
+        """Wrap `logging.basicConfig`, which does nothing while the root logger has a handler."""
+
+        @functools.wraps(configure)
+        def wrapper(**options: Any) -> None:
+            logging.root.removeHandler(self)
+            configure(**options)
+
+        return wrapper
