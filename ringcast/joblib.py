@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import multiprocessing
 import threading
 import warnings
 from collections import deque
@@ -31,7 +32,7 @@ from .runtime.tasks.worker_main import WorkerMain
 
 try:
     from joblib import ParallelBackendBase, register_parallel_backend
-    from joblib.parallel import AutoBatchingMixin, FallbackToBackend, SequentialBackend
+    from joblib.parallel import AutoBatchingMixin, FallbackToBackend
 except ImportError as error:
     raise ImportError("ringcast.joblib needs joblib 1.5 or later: pip install --upgrade joblib") from error
 
@@ -78,7 +79,10 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Return how many batches can run at once."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
-        if n_jobs == 1 or WorkerMain.is_this_process:
+        if n_jobs == 1 or WorkerMain.is_this_process:  # a task must not wait for the slot that it holds
+            return 1
+        if multiprocessing.current_process().daemon and self._is_inherited():
+            warnings.warn("ringcast-backed parallel loops cannot run in a forked pool, setting n_jobs=1", stacklevel=3)
             return 1
         slots = self._executor()._width
         if n_jobs is None or n_jobs == -1:
@@ -95,7 +99,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         if ignored := sorted(options.keys() - _OPTIONS - _ALWAYS_PASSED):
             warnings.warn(f"joblib's backend 'ringcast' ignores {', '.join(ignored)}", stacklevel=2)
         setup = options.get("initializer"), options.get("initargs", ()), options.get("maxtasksperchild")
-        self._workers = checked_workers(None, *setup)
+        self._setup = checked_workers(None, *setup)
         count, limit = self.effective_n_jobs(n_jobs), options.get("max_nbytes")
         if count > 1 and options.get("mmap_mode") in ("r+", "w+"):
             raise ConfigError(
@@ -104,10 +108,6 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._shared_bytes = limit if limit is not None and options.get("mmap_mode") == "r" else math.inf
         self._at_once = math.inf if n_jobs in (None, -1) else count
         return count
-
-    def get_nested_backend(self) -> tuple[Any, None]:
-        """Make calls inside a task sequential, so that no task waits for the slot that it holds."""
-        return SequentialBackend(nesting_level=(self.nesting_level or 0) + 1), None
 
     def start_call(self) -> None:
         """Begin a call of the `Parallel`."""
@@ -149,8 +149,8 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         options, dispatcher = executor._options_for(run_batch), executor._dispatcher
         if self.inner_max_num_threads is not None:  # it is an upper limit, so tasks must not wait for a larger node
             options = options._replace(slots=max(1, min(self.inner_max_num_threads, dispatcher.most_slots)))
-        if self._workers != Workers():
-            outer, inner = executor._workers, self._workers
+        if self._setup != Workers():
+            outer, inner = executor._workers, self._setup
             both = Workers(outer.most, outer.calls + inner.calls, inner.tasks_each or outer.tasks_each)
             group = make_group(dispatcher.packing, both, is_reused=True)
             group.quota = group.quota if options.group is None else options.group.quota
@@ -160,6 +160,10 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def _has_failed(self) -> bool:
         """Return whether a task or the input has raised. A joblib without this flag is left to poll."""
         return getattr(self.parallel, "_aborting", True)
+
+    def _is_inherited(self) -> bool:
+        executor = self._given or innermost_executor()
+        return executor is not None and executor._dispatcher.stopped is not None
 
     def _executor(self) -> TaskExecutor:
         executor = self._given or innermost_executor()

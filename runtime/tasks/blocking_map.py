@@ -17,7 +17,6 @@ from ringcast.clock import monotonic
 from ringcast.logger import get_logger
 
 from .dispatcher import Dispatcher, refuse_on_loop
-from .groups import as_in_a_pool
 from .jobs import Failed, Job
 from .mapping import MapRun
 
@@ -149,6 +148,8 @@ class BlockingMap:
     def _one_by_one(self, results: list[Any]) -> Iterator[Any]:
         while results:
             if type(results[-1]) is Failed:
+                from .pool_errors import as_in_a_pool
+
                 raise as_in_a_pool(results[-1].error)
             self._yielded += 1
             self._read()

@@ -16,7 +16,7 @@ from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from .blocking_map import BlockingMap
 from .dispatcher import Dispatcher, refuse_on_loop
-from .groups import Workers, as_in_a_pool, broken_by, make_group
+from .groups import Workers, make_group
 from .jobs import Failed, Span, TaskOptions
 from .kept import Kept
 
@@ -86,12 +86,17 @@ class TaskFuture(concurrent.futures.Future[R]):
                 value = Failed(error)
             try:
                 if isinstance(value, Failed):
-                    self.set_exception(as_in_a_pool(value.error))
+                    self._fail(value.error)
                 else:
                     self.set_result(value)
             except BaseException as error:  # a callback must not end the node's event loop
                 logging.getLogger("concurrent.futures").error("exception calling callback for %r", self, exc_info=error)
         self._executor._forget(self)
+
+    def _fail(self, error: BaseException) -> None:
+        from .pool_errors import as_in_a_pool
+
+        self.set_exception(as_in_a_pool(error))
 
     def _withdraw(self) -> None:
         self.deliver(0, [Failed(concurrent.futures.CancelledError())], 0)
@@ -173,7 +178,7 @@ class TaskExecutor(concurrent.futures.Executor):
         try:
             span = self._dispatcher.packing.call(fn, args, kwargs, options, future)
         except CodecError as error:
-            future.set_exception(error)
+            future._fail(error)
             return future
         with self._lock:
             self._require_open()
@@ -278,6 +283,8 @@ class TaskExecutor(concurrent.futures.Executor):
 
     def _require_open(self) -> None:
         if self._group is not None and self._group.failure is not None:
+            from .pool_errors import broken_by
+
             raise broken_by(self._group.failure)
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")

@@ -1,4 +1,4 @@
-"""The arguments with which `ProcessPoolExecutor` describes its workers, and the exceptions that it raises."""
+"""The arguments with which `ProcessPoolExecutor` describes its workers."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ import operator
 import secrets
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
-
-from ringcast.errors import RemoteError
 
 from .capacity import Quota
 from .dispatcher import Packing
@@ -49,21 +47,3 @@ def make_group(packing: Packing, workers: Workers, *, is_reused: bool = False) -
         content = repr((group.initializer, group.tasks_per_worker)).encode()
         group.name = hashlib.sha256(content).hexdigest()[:16] if is_reused else secrets.token_hex(8)
     return group
-
-
-def broken_by(failure: BaseException) -> BaseException:
-    """Return the error of a task whose executor's initializer has raised `failure`."""
-    from concurrent.futures.process import BrokenProcessPool  # late: it loads multiprocessing
-
-    error = BrokenProcessPool(f"the executor runs no more tasks, because its initializer has raised {failure!r}")
-    error.__cause__ = failure
-    return error
-
-
-def as_in_a_pool(error: BaseException) -> BaseException:
-    """Return a task's own `SystemExit` or `KeyboardInterrupt`. Elsewhere they arrive as a `RemoteError`."""
-    cause = error.__cause__
-    if not (isinstance(error, RemoteError) and isinstance(cause, SystemExit | KeyboardInterrupt)):
-        return error
-    vars(cause)["__notes__"] = vars(error).get("__notes__", [])
-    return cause

@@ -296,6 +296,8 @@ class _Pickler(ByValuePickler):
         except CodecError:
             raise
         except (Exception, SystemExit) as error:
+            if self.is_result and isinstance(error, SystemExit):
+                raise
             raise CodecError(f"a task's function, argument or result cannot be pickled: {error}") from error
 
     def reducer_override(self, obj: object) -> Any:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import os
 import pickle
 import sys
@@ -37,6 +38,10 @@ _SCRIPT, _STAMPS = "__ringcast_script__", "__ringcast_stamps__"
 _PROCESS = os.urandom(8).hex()
 _IMMUTABLE = (type(None), bool, int, float, str, bytes, tuple, frozenset, FunctionType, ModuleType, type)
 
+_counter = itertools.count()
+_serials: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
+"""A number for each class and each code object. Unlike an id, it is not used again."""
+
 
 class Stamper:
     """Adds stamps to the reductions of one pickle."""
@@ -44,6 +49,7 @@ class Stamper:
     def __init__(self, node: str) -> None:
         """Name the scripts after the submitting node."""
         self._node = node
+        self._namespaces: dict[int, dict[str, Any]] = {}
         self._stamps: dict[int, tuple[object, Stamp]] = {}
 
     def function(self, fn: FunctionType, reduced: tuple[Any, ...]) -> None:
@@ -54,7 +60,7 @@ class Stamper:
         named = fn.__globals__.get(fn.__name__)
         if named is fn or (is_cached(named) and cast("Any", named).__wrapped__ is fn):
             used[fn.__name__] = named
-        aliased = _aliased(fn)
+        aliased, self._namespaces[id(fn.__globals__)] = _aliased(fn), fn.__globals__
         base[_SCRIPT] = self._token(fn.__globals__)
         used[_STAMPS] = {name: None if id(value) in aliased else self._stamp(value) for name, value in used.items()}
 
@@ -62,8 +68,7 @@ class Stamper:
         """Return the script of a class and the stamp of its attributes, or None if it is not a script's."""
         if "<locals>" in cls.__qualname__ or not is_script(cls.__module__):
             return None
-        functions = (it for it in attributes.values() if type(it) is FunctionType)
-        names = next((it.__globals__ for it in functions if it.__globals__.get("__name__") == cls.__module__), None)
+        names = next((it for it in self._namespaces.values() if it.get(cls.__qualname__) is cls), None)
         content = {name: value for name, value in attributes.items() if name != "__slotnames__"}  # pickle's own cache
         return self._token(names or vars(sys.modules.get(cls.__module__, cls))), self._stamp((cls, content))
 
@@ -110,12 +115,16 @@ class _Digester(ByValuePickler):
             raise pickle.PicklingError
         if type(obj) is FunctionType and is_script(obj.__globals__.get("__name__")):
             cells = [_content(cell) for cell in obj.__closure__ or ()]
-            return list, (), None, iter([hash(obj.__code__), obj.__defaults__, obj.__kwdefaults__, vars(obj), cells])
+            return list, (), None, iter([_serial(obj.__code__), obj.__defaults__, obj.__kwdefaults__, vars(obj), cells])
         if is_cached(obj):
             return list, (), None, iter([obj.__wrapped__])
-        if isinstance(obj, type | FunctionType) or reduce_process_wide(obj):
-            return int, (id(obj),)
-        return reduce_table(obj) or NotImplemented
+        if isinstance(obj, type):
+            return int, (_serial(obj),)
+        return reduce_process_wide(obj) or reduce_table(obj) or super().reducer_override(obj)
+
+
+def _serial(key: object) -> int:
+    return _serials.setdefault(key, next(_counter))
 
 
 def _content(cell: CellType) -> object:
@@ -154,7 +163,6 @@ class ScriptState:
     def __init__(self) -> None:
         """Start without any script."""
         self._scripts: dict[str, _Script] = {}
-        self._main: _Script | None = None
         self._classes: weakref.WeakSet[type] = weakref.WeakSet()
         self._skipped: list[tuple[_Script, str, Stamp, Callable[[], object]]] = []
         """What has arrived in the current load, and was left out in favour of the worker's state."""
@@ -167,9 +175,10 @@ class ScriptState:
         """Let plain `pickle` find the script's classes and functions in the worker's ``__main__``."""
 
         def find(name: str) -> object:
-            if self._main is None or name.startswith("__") or name not in self._main.globals:
-                raise AttributeError(f"module '__main__' has no attribute {name!r}")
-            return self._main.globals[name]
+            for script in () if name.startswith("__") else reversed(self._scripts.values()):
+                if name in script.globals and script.globals.get("__name__", "__main__") == "__main__":
+                    return script.globals[name]
+            raise AttributeError(f"module '__main__' has no attribute {name!r}")
 
         vars(main)["__getattr__"] = find
 
@@ -208,7 +217,7 @@ class ScriptState:
         """Create a function in its script's namespace."""
         if _SCRIPT not in names:
             return make(code, names, *rest)
-        script = self._script(names[_SCRIPT], names["__name__"])
+        script = self._script(names[_SCRIPT])
         script.globals.update(names, **{_SCRIPT: script})
         return make(code, script.globals, *rest)
 
@@ -232,7 +241,7 @@ class ScriptState:
                 set_state(cls, how)
             return
         token, stamp = how[2]
-        script, is_new = self._script(token, cls.__module__), cls not in self._classes
+        script, is_new = self._script(token), cls not in self._classes
         self._classes.add(cls)
         script.globals.setdefault(cls.__qualname__, cls)
         script.received.setdefault(cls.__qualname__, cls)
@@ -243,12 +252,10 @@ class ScriptState:
         if is_new and not self._kept_depth:
             script.bind(cls.__qualname__, cls)
 
-    def _script(self, token: str, module: str) -> _Script:
+    def _script(self, token: str) -> _Script:
         script = self._scripts[token] = self._scripts.pop(token, None) or _Script()
         if len(self._scripts) > SCRIPTS_MAX:
             del self._scripts[next(token for token, it in self._scripts.items() if not it.pinned or it is script)]
-        if module == "__main__":
-            self._main = script
         return script
 
     def _offer(self, script: _Script, name: str, stamp: Stamp, apply: Callable[[], object], is_stateless: bool) -> bool:
@@ -265,10 +272,6 @@ class ScriptState:
             elif not is_stateless and (script.stamps[name] == stamp or stamp is None or name in script.pinned):
                 self._skipped.append((script, name, stamp, apply))
                 return False
-        elif script.pinned and not self._is_pinning and script.is_rebound(name) and name not in script.received:
-            script.pinned.add(name)  # a function that the initializer has imported or built has set it
-            script.stamps[name] = stamp
-            return False
         script.stamps[name] = stamp
         apply()
         return True

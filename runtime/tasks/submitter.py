@@ -20,12 +20,12 @@ from .channels import Channels
 from .dask_pool import DiskShuffles
 from .dispatcher import Packing
 from .execution import EARLIER_FIELDS, Refused
-from .groups import broken_by
 from .jobs import Failed, Group, Job, Payload, Proxy, Sink, Span, TaskOptions
 from .orders import Orders
 from .output import show
 from .packing import Packer
 from .plain import Plain
+from .pool_errors import broken_by
 from .programs import Programs
 from .roster import Roster
 from .transfers import Transfers

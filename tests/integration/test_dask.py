@@ -7,6 +7,7 @@ import importlib
 import os
 import signal
 import sys
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -14,8 +15,9 @@ import psutil
 import pytest
 
 from ringcast import ConfigError, Node, NodeConfig, NodeStopped, Seeds
-from tests.integration.test_tasks import MEMBER, has_ended
+from tests.integration.test_tasks import MEMBER
 from tests.unit.runtime.places import new_cluster
+from tests.unit.runtime.tasks.machines import has_ended, machine
 
 pytestmark = pytest.mark.slow
 
@@ -87,6 +89,33 @@ async def test_a_killed_scheduler_returns_at_its_address_and_all_ends_with_the_o
         await owner.leave()
         await ended(*second)
         assert await other.submit(abs, -3) == 3
+
+
+async def test_own_modules_reach_the_workers_and_a_leaking_worker_is_restarted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from ringcast.dask import cluster
+
+    distributed = importlib.import_module("distributed")
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    leak = "import time\nheld = []\ndef leak(size): held.append(b'x' * size), time.sleep(600)\n"
+    with machine(tmp_path / "far", task_memory=400 << 20) as far:
+        node = Node(
+            cluster=far.cluster, discovery=[Seeds([far.address])], config=NodeConfig(task_slots=0, profile="wan")
+        )
+        async with node, cluster(node) as address, distributed.Client(address, asynchronous=True) as client:
+            for number in (1, 22):
+                (tmp_path / "dask_steps.py").write_text(f"{leak}def number(): return {number}")
+                importlib.invalidate_caches()
+                steps = importlib.reload(importlib.import_module("dask_steps"))
+                assert await client.submit(steps.number, pure=False) == number
+            (worker,) = await workers_of(client, 1)
+            leaking = client.submit(steps.leak, 400 << 20)
+            await ended(worker)
+            await leaking.cancel()
+            assert await client.submit(steps.number, pure=False) == 22
+    del sys.modules["dask_steps"]
 
 
 async def test_misuse_is_explained() -> None:

@@ -113,13 +113,15 @@ def test_a_failure_cancels_its_own_call_only(tmp_path: Path) -> None:
     assert list(other) == [None] * 30
     with pytest.raises(multiprocessing.TimeoutError):
         Parallel(timeout=0.2)(delayed(time.sleep)(600) for _ in range(9))
+    with pytest.raises(KeyboardInterrupt):
+        Parallel()([delayed(exec)("raise KeyboardInterrupt")])
     with pytest.raises(CodecError):
         Parallel()(delayed(id)(threading.Lock() if n == 20 else n) for n in range(30))
     assert on_both_nodes(tmp_path, int) == [0, 0]
 
 
 @pytest.mark.slow
-def test_calls_inside_a_task_are_sequential(pool: Executor) -> None:
+def test_calls_inside_a_task_stay_in_its_worker(pool: Executor) -> None:
     def is_sequential(**options: Any) -> object:
         importlib.import_module("ringcast.joblib")
         return Parallel(**options)(delayed(os.getpid)() for _ in range(3)) == [os.getpid()] * 3
@@ -136,6 +138,30 @@ def test_n_jobs_limits_the_tasks_and_a_shutdown_fails_the_call(pool: Executor) -
         assert sum(not future.done() for future in list(inner._futures)) <= 2
     with pytest.raises(RuntimeError, match="after shutdown"):
         list(results)
+
+
+def test_an_initializer_and_a_thread_limit_take_effect_and_other_options_are_named() -> None:
+    def set_up(word: str) -> None:
+        os.environ["SET_UP"] = os.environ.get("SET_UP", "") + word
+
+    read = delayed(os.getenv)
+    for _ in range(2):
+        assert Parallel(initializer=set_up, initargs=("a",))([read("SET_UP")] * 4) == ["a"] * 4
+    with joblib.parallel_config(backend="ringcast", inner_max_num_threads=8, initializer=set_up, initargs=("b",)):
+        assert Parallel()([read("SET_UP"), read("OMP_NUM_THREADS")]) == ["b", "1"]
+    with pytest.warns(UserWarning, match="ignores idle_worker_timeout"):
+        assert Parallel(idle_worker_timeout=5)([read("SET_UP")]) == [None]
+
+
+def test_large_arrays_of_every_kind_are_shared(tmp_path: Path) -> None:
+    numpy.save(tmp_path / "table.npy", plain := numpy.arange(1 << 19))
+    masked, records = numpy.ma.masked_less(plain, 5), plain.view([("n", plain.dtype)]).view(numpy.rec.recarray)
+    arrays: list[Any] = [numpy.load(tmp_path / "table.npy", mmap_mode="r"), masked, records, plain[::2]]
+
+    def look(array: Any) -> object:
+        return type(array), array[:9].tolist(), array.flags.writeable
+
+    assert Parallel()(map(delayed(look), arrays)) == [(type(it), it[:9].tolist(), False) for it in arrays]
 
 
 async def test_misuse_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ import pytest
 from ringcast import Labels, Node, NodeConfig
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
+from tests.unit.runtime.tasks.machines import has_ended
 
 pytestmark = pytest.mark.slow
 
@@ -57,17 +58,21 @@ with ringcast.Executor(discovery=[], config=ringcast.NodeConfig(task_slots=2)) a
 """
 
 INTERRUPTED = """
-import time, ringcast
-with ringcast.Executor(discovery=[]) as pool:
-    pool.submit(lambda: (print("begun", flush=True), time.sleep(600))).result()
+import contextlib, signal, sys, time, ringcast
+signal.signal(signal.SIGINT, signal.default_int_handler)
+pool = ringcast.Executor(cluster=sys.argv[2], discovery=[])
+with pool if sys.argv[1] == "block" else contextlib.nullcontext():
+    future = pool.submit(lambda: (print("begun", flush=True), time.sleep(600)))
+    if sys.argv[1] != "at the exit":
+        future.result()
 """
 
-
-def has_ended(process: psutil.Process) -> bool:
-    try:
-        return bool(process.status() == psutil.STATUS_ZOMBIE)
-    except psutil.NoSuchProcess:
-        return True
+SEEDED = """
+import random, sys, ringcast
+random.seed(1)
+with ringcast.Executor(cluster=sys.argv[1], discovery=[]):
+    assert random.random() == random.Random(1).random()
+"""
 
 
 async def test_a_killed_node_loses_no_result_and_leaves_nothing_behind(tmp_path: Path) -> None:
@@ -103,15 +108,22 @@ def test_tables_are_copied_once_and_polars_works_in_every_worker(tmp_path: Path)
     assert done.returncode == 0, done.stderr
 
 
-def test_ctrl_c_ends_a_script_and_its_tasks() -> None:
-    program = f"import signal; signal.signal(signal.SIGINT, signal.default_int_handler){INTERRUPTED}"
-    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as script:
+def test_an_executor_draws_nothing_from_the_applications_generator() -> None:
+    subprocess.run([sys.executable, "-c", SEEDED, new_cluster()], check=True)
+
+
+@pytest.mark.parametrize("where", ["block", "no block", "at the exit"])
+def test_ctrl_c_ends_a_script_and_its_tasks(where: str) -> None:
+    command = [sys.executable, "-c", INTERRUPTED, where, new_cluster()]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as script:
         try:
             assert script.stdout is not None
+            assert script.stderr is not None
             assert script.stdout.readline() == "begun\n"
+            assert where != "at the exit" or any("waits for its executor's tasks" in line for line in script.stderr)
             family = psutil.Process(script.pid).children(recursive=True)
             script.send_signal(signal.SIGINT)
-            assert script.wait(60) == -signal.SIGINT
+            assert script.wait(60) == (0 if where == "at the exit" else -signal.SIGINT)
         finally:
             script.kill()
     assert all(map(has_ended, family))

@@ -11,12 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from ringcast import Executor, NodeConfig, Seeds
 from tests.unit.runtime.places import new_cluster
 
 NODE = """
 import sys, ringcast
-config = ringcast.NodeConfig(task_slots=int(sys.argv[2]), profile="wan")
+config = ringcast.NodeConfig(task_slots=1, task_memory=int(sys.argv[2]) or None, profile="wan")
 with ringcast.Executor(cluster=sys.argv[1], discovery=[], labels={"place": "far"}, config=config) as pool:
     print(pool.node.id, pool.node.address, flush=True)
     sys.stdin.read()
@@ -38,15 +40,22 @@ class Machine:
 
 
 @contextlib.contextmanager
-def machine(folder: Path, slots: int = 1, **variables: str) -> Iterator[Machine]:
+def machine(folder: Path, task_memory: int = 0, **variables: str) -> Iterator[Machine]:
     (folder / "tmp").mkdir(parents=True)
     cluster, environment = new_cluster(), {**os.environ, "TMPDIR": str(folder / "tmp"), **variables}
-    command = [sys.executable, "-c", NODE, cluster, str(slots)]
+    command = [sys.executable, "-c", NODE, cluster, str(task_memory)]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=folder, env=environment, text=True, **pipes) as process:
         assert process.stdout is not None
         node, address = process.stdout.readline().split()
         yield Machine(cluster, node, address, folder, process)
+
+
+def has_ended(process: psutil.Process) -> bool:
+    try:
+        return bool(process.status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
 
 
 def script(text: str) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringcast.runtime.tasks.backlog import Backlog
-from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Resources, divide
+from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Quota, Resources, divide
 from ringcast.runtime.tasks.files import Files
 from ringcast.runtime.tasks.hardware import hardware
 from ringcast.runtime.tasks.jobs import Job, Span, TaskOptions
@@ -84,6 +84,24 @@ def test_a_lane_is_offered_once_to_each_able_node_until_the_node_is_forgotten() 
         assert [node for node, _ in backlog.offers(["a", "b"], 0.0)] == ["a"]
         assert list(backlog.offers(["a", "b"], 0.0)) == []
         backlog.forget("a")
+
+
+def test_a_quota_holds_back_offers_and_chunks_until_one_has_ended() -> None:
+    backlog, demand = Backlog(), Demand(ONE, quota=Quota(1))
+    backlog.capacities = {"a": Capacity(Resources(4), {})}
+    backlog.add(Span(Job("any", TaskOptions()), Discard(), 0, [0, 1]), demand, 0.0)
+    chunk = backlog.take(0, "a", 0.0)
+    assert chunk is not None
+    assert (backlog.width(demand), backlog.take(0, "a", 0.0), list(backlog.offers(["a"], 0.0))) == (1, None, [])
+    chunk.end()
+    assert [node for node, _ in backlog.offers(["a"], 0.0)] == ["a"]
+
+
+def test_a_node_of_an_earlier_release_gets_no_task_with_an_initializer() -> None:
+    backlog, demand = Backlog(), Demand(ONE, needs_current=True)
+    backlog.capacities = {"earlier": Capacity(ONE, {}, is_current=False)}
+    assert (backlog.able(Demand(ONE)), backlog.able(demand)) == (["earlier"], [])
+    assert "runs initializers" in backlog.missing(demand)
 
 
 def test_a_refused_demand_differs_from_one_that_no_member_suits() -> None:
@@ -168,11 +186,13 @@ def test_a_second_chunk_is_requested_if_fetching_is_slow(fetch: float, requests:
     [
         {"pod/cpu.max": "50000 100000", "pod/app/cpu.max": "max 100000", "pod/app/memory.max": "4096"},
         {"cpu/cpu.cfs_quota_us": "100000", "cpu/cpu.cfs_period_us": "100000", "memory/memory.limit_in_bytes": "4096"},
+        {"pod/app/cpu.max": "50000 100000", "pod/memory.high": "4096", "pod/memory.max": "8192"},
+        {"cpu/job/cpu.cfs_quota_us": "1", "cpu/job/cpu.cfs_period_us": "1", "memory/job/memory.limit_in_bytes": "4096"},
     ],
 )
 def test_cgroups_limit_cores_and_memory(tmp_path: Path, files: dict[str, str]) -> None:
     for name, text in {
-        "proc/self/cgroup": "0::/pod/app",
+        "proc/self/cgroup": "5:memory:/job/step\n4:cpu,cpuacct:/job\n0::/pod/app",
         **{f"sys/fs/cgroup/{n}": t for n, t in files.items()},
     }.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -1,0 +1,96 @@
+"""What a task prints and logs, and how it crashes, reaches its submitter."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from ringcast import Executor, Labels, Local, WorkerLost
+from ringcast.runtime.tasks.output import BURST_BYTES
+from tests.unit.runtime.tasks.machines import Machine, machine
+
+
+@pytest.fixture(scope="module")
+def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    with machine(tmp_path_factory.mktemp("far")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def pool(far: Machine) -> Iterator[Executor]:
+    with far.executor(1, on=Labels(place="far"), retries=0) as executor:
+        yield executor
+
+
+def test_printed_lines_arrive_marked_before_the_result(
+    pool: Executor, far: Machine, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def talk() -> None:
+        print("één\n")
+        subprocess.run(["echo", "of a command"], check=True)
+        os.write(2, b"not text: \xff")
+
+    pool.submit(talk).result()
+    mark = f"[{far.node}]"
+    assert capsys.readouterr() == (f"{mark} één\n{mark} \n{mark} of a command\n", f"{mark} not text: \ufffd\n")
+    pool.node.tasks(on=Local()).executor().submit(print, "as it is", end="").result()
+    assert capsys.readouterr().out == "as it is"
+
+
+def test_records_pass_through_the_submitters_levels_and_handlers(
+    pool: Executor, far: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
+    def log() -> None:
+        logging.info("%d%% done", 50, extra={"order": 7})
+        logging.getLogger("shop.db").debug("a query")
+        try:
+            raise KeyError("lost")
+        except KeyError:
+            logging.getLogger("shop").exception("failed")
+
+    for levels, expected in (({}, ["failed"]), ({"": "INFO", "shop.db": "DEBUG"}, ["50% done", "a query", "failed"])):
+        caplog.clear()
+        for name, level in levels.items():
+            caplog.set_level(level, name)
+        pool.submit(log).result()
+        assert caplog.messages == [f"[{far.node}] {message}" for message in expected]
+    assert (vars(caplog.records[0])["order"], caplog.records[0].funcName) == (7, "log")
+    assert "KeyError: 'lost'" in caplog.text
+
+
+def test_a_workers_own_logging_configuration_takes_effect(
+    pool: Executor, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def configure() -> None:
+        logging.basicConfig(stream=sys.stdout, format="own: %(message)s", level=logging.INFO)
+
+    with pool.node.tasks(on=Labels(place="far")).executor(initializer=configure) as executor:
+        executor.submit(logging.info, "once").result()
+    assert (capsys.readouterr().out.count("own: once"), caplog.messages) == (1, [])
+
+
+def test_a_flood_is_cut_and_counted(pool: Executor, capsys: pytest.CaptureFixture[str]) -> None:
+    with pool.node.tasks(on=Labels(place="far")).executor(max_tasks_per_child=1) as executor:
+        assert executor.submit(lambda: sys.stdout.write("x" * 30 * BURST_BYTES)).result() == 30 * BURST_BYTES
+    out, err = capsys.readouterr()
+    assert BURST_BYTES / 2 < (kept := len(re.sub(r"(?m)^\[.*?\] |\n", "", out))) < 15 * BURST_BYTES
+    assert kept + sum(map(int, re.findall(r"(\d+) bytes of a task's output were dropped", err))) == 30 * BURST_BYTES
+
+
+def test_a_crash_comes_with_its_last_words_and_its_traceback(
+    pool: Executor, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def crash_here() -> None:
+        print("about to crash")
+        signal.raise_signal(signal.SIGSEGV)
+
+    with pytest.raises(WorkerLost, match=r"(?s)SIGSEGV.*retries=0\n.*test_output.py\", line \d+ in crash_here"):
+        pool.submit(crash_here).result()
+    assert "about to crash" in capsys.readouterr().out

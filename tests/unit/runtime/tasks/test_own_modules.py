@@ -1,0 +1,187 @@
+"""The application's own modules reach a machine that lacks them, or has other versions of them."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import traceback
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from ringcast import CodecError, Executor
+from ringcast.runtime.tasks import sources
+from tests.unit.runtime.tasks.machines import Machine, machine, script
+
+
+class Project:
+    """A folder on the import path of this process only."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def write(self, **files: str) -> None:
+        """Write modules; ``a__b`` stands for ``a/b.py``, and ``a__init`` for ``a/__init__.py``."""
+        for name, text in files.items():
+            path = self.folder / f"{name.replace('__', '/').replace('/init', '/__init__')}.py"
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+        importlib.invalidate_caches()
+
+    def load(self, **files: str) -> Any:
+        """Write modules, and import or reload the first."""
+        self.write(**files)
+        name = next(iter(files)).removesuffix("__init").replace("__", ".")
+        return importlib.reload(sys.modules[name]) if name in sys.modules else importlib.import_module(name)
+
+
+@pytest.fixture(scope="module")
+def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    with machine(tmp_path_factory.mktemp("far"), TOKEN="of the node") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def pool(far: Machine) -> Iterator[Executor]:
+    with far.executor() as executor:
+        yield executor
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield Project(tmp_path)
+    for name, names in sources.survey().own.items():
+        if names["__file__"].startswith(str(tmp_path)):
+            del sys.modules[name]
+
+
+def test_a_module_is_imported_by_the_worker_and_keeps_its_state(pool: Executor, project: Project) -> None:
+    text = """
+import os, threading
+lock, calls, TOKEN = threading.Lock(), [], os.environ.get("TOKEN")
+class Count(int): pass
+def count():
+    with lock:
+        calls.append(1)
+    return Count(len(calls)), TOKEN
+"""
+    counting = project.load(counting=text)
+    assert pool.submit(counting.count).result() == (1, "of the node")
+    project.load(unrelated="")
+    count, _ = pool.submit(lambda: counting.count()).result()
+    assert (count, type(count)) == (2, counting.Count)
+
+
+def test_modules_travel_that_only_the_worker_imports(pool: Executor, project: Project) -> None:
+    body = """
+def total():
+    import one as a, two
+    from . import (  # a comment, with a comma
+        three,
+        four as d,
+    )
+    if a: from ..bare.five import n
+    return a.n + two.n + three.n + d.n + n
+"""
+    project.write(one="n = 1", two="from six_ import n", six_="n = 2", shop__init="", shop__bare__five="n = 5")
+    project.write(shop__sums__three="n = 3", shop__sums__four="n = 4", seven="n = 7")
+    assert pool.submit(project.load(shop__sums__init=body).total).result() == 15
+    assert pool.submit(script("def read():\n  import seven\n  return seven.n")["read"]).result() == 7
+    assert {"one", "seven"}.isdisjoint(sys.modules)
+
+
+def test_a_reloaded_module_replaces_the_old_one_and_the_nodes_own(
+    pool: Executor, far: Machine, project: Project
+) -> None:
+    (far.folder / "rates.py").write_text("rate = 0")
+    project.write(rates="rate = 7")
+    prices = project.load(prices="import rates\ndef tax(net): return net * rates.rate // 100")
+    assert pool.submit(prices.tax, 100).result() == 7
+    project.load(rates="rate = 19")
+    assert list(pool.map(prices.tax, [100])) == [19]
+
+
+def test_an_edit_of_a_module_that_only_workers_import_arrives(
+    pool: Executor, project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sources, "FRESH_SECONDS", -1.0)
+    monkeypatch.setattr(pool._dispatcher._programs._sources, "_fresh_until", 0.0)  # type: ignore[attr-defined]
+    read = script("def read():\n  import late\n  return late.text")["read"]
+    for text in ("first", "the second"):
+        project.write(late=f"text = {text!r}")
+        assert pool.submit(read).result() == text
+
+
+def test_data_files_and_tracebacks_work_without_the_submitters_disk(
+    pool: Executor, far: Machine, project: Project
+) -> None:
+    (far.folder / "reader.py").write_text("an older version")
+    (far.folder / "words.txt").write_text("of the node")
+    text = "from pathlib import Path\ndef read(name):\n    return Path(__file__).with_name(name).read_text()  # café"
+    reader = project.load(reader=text)
+    pool.submit(int).result()
+    (project.folder / "reader.py").unlink()
+    assert pool.submit(reader.read, "words.txt").result() == "of the node"
+    assert "read_text()  # café" in "".join(traceback.format_exception(pool.submit(reader.read, "none").exception()))
+
+
+def test_sources_keep_their_encodings_and_travel_once(
+    pool: Executor, project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pool.submit(int).result()
+    channels, kinds = pool.node._parts.tasks._started().channels, list[str]()
+    send = channels.send
+
+    def noted(node: str, kind: str, *fields: object) -> None:
+        kinds.append(kind)
+        send(node, kind, *fields)
+
+    monkeypatch.setattr(channels, "send", noted)
+    body = "def word():\r\n    return 'é'\r\n"
+    (project.folder / "marked.py").write_bytes(body.encode("utf-8-sig"))
+    (project.folder / "latin.py").write_bytes(f"# coding: latin-1\n{body}#{'x' * 1_100_000}".encode("latin-1"))
+    for name in ("marked", "latin", "marked"):
+        assert pool.submit(importlib.import_module(name).word).result() == "é"
+    assert (kinds.count("source"), kinds.count("program")) == (3, 2)
+
+
+def test_installed_packages_stay_and_the_submitter_hears_of_them(
+    pool: Executor, far: Machine, project: Project
+) -> None:
+    for folder, version in ((project.folder, "2.0"), (far.folder, "1.0")):
+        (metadata := folder / f"library-{version}.dist-info").mkdir()
+        (metadata / "RECORD").write_text("library.py,,\nonly_here.py,,\n")
+        (folder / "library.py").write_text(f"def version(): return {version!r}")
+    sources._metadata_in.cache_clear()
+    library, only_here = importlib.import_module("library"), project.load(only_here="def run(): pass")
+    with capture_logs() as logs, pool.node.executor(max_tasks_per_child=1) as fresh:
+        assert [fresh.submit(library.version).result() for _ in range(2)] == ["1.0"] * 2
+        with pytest.raises(CodecError, match="No module named 'only_here'"):
+            fresh.submit(only_here.run).result()
+    del sys.modules["library"], sys.modules["only_here"]
+    other_code, differing, missing = [entry for entry in logs if entry["log_level"] == "warning"]
+    assert [differing[name] for name in ("peer", "package", "ours", "theirs")] == [far.node, "library", "2.0", "1.0"]
+    assert (other_code["function"], "only_here" in missing["reason"]) == ("library:version", True)
+
+
+def test_an_async_task_gets_the_modules_that_its_node_lacks(pool: Executor, far: Machine, project: Project) -> None:
+    for number in (1, 2):
+        waiting = project.load(waiting=f"async def number(): return {number}")
+        assert pool.submit(waiting.number).result() == number
+    (far.folder / "of_the_node.py").write_text("WORD = 'theirs'\nasync def word(): return WORD")
+    both = project.load(of_the_node="WORD = 'ours'\nasync def word(): return WORD")
+    with capture_logs() as logs:
+        assert pool.submit(both.word).result() == "theirs"
+    assert [entry["module"] for entry in logs if "module" in entry] == ["of_the_node"]
+
+
+def test_a_module_from_the_nodes_disk_is_not_kept_for_the_next_submitter(far: Machine) -> None:
+    for number in (1, 22):
+        (far.folder / "plugin.py").write_text(f"number = {number}")
+        with far.executor() as pool:
+            assert pool.submit(lambda: importlib.import_module("plugin").number).result() == number
