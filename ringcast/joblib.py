@@ -52,6 +52,7 @@ _ALWAYS_PASSED = {"temp_folder", "prefer", "require", "verbose", "context"}
 class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     """The backend behind ``joblib.parallel_config(backend="ringcast")``. Only joblib calls its methods."""
 
+    inner_max_num_threads: int | None
     default_n_jobs = -1
     supports_retrieve_callback = supports_inner_max_num_threads = True
     supports_sharedmem = uses_threads = False

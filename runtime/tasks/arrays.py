@@ -43,7 +43,7 @@ class ArraySharing:
         if self._put is None:
             return None
         if type(value) is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
-            masked = partial(type(value), fill_value=value.fill_value, hard_mask=value.hardmask, copy=False)
+            masked = partial(value.__class__, fill_value=value.fill_value, hard_mask=value.hardmask, copy=False)
             return masked, tuple(self._parts.setdefault(id(value), (value, value.data, value.mask))[1:])
         kept, key = self._kept, id(value)
         if key not in kept:
@@ -80,7 +80,7 @@ class ArraySharing:
 
 def _is_view(array: Any) -> bool:
     """Return whether an array is of a subclass whose pickle would be only its class and a private copy of its data."""
-    base, cls = sys.modules["numpy"].ndarray, type(array)
+    base, cls = sys.modules["numpy"].ndarray, array.__class__
     hooks = ("__reduce__", "__reduce_ex__", "__setstate__")
     return cls is not base and all(getattr(cls, name) is getattr(base, name) for name in hooks)
 

@@ -38,7 +38,8 @@ def _groups(root: Path) -> list[Path]:
     for line in _words(root / "proc/self/cgroup"):
         controllers, _, path = line.partition(":")[2].partition(":")
         paths.update((name, path.lstrip("/")) for name in controllers.split(",") if name in paths and path)
-    return [root / "sys/fs/cgroup" / tree / it for tree, path in paths.items() for it in (path, *Path(path).parents)]
+    own = {root / "sys/fs/cgroup" / tree: Path(path) for tree, path in paths.items()}
+    return [tree / group for tree, path in own.items() for group in (path, *path.parents)]
 
 
 def _words(*paths: Path) -> list[str]:

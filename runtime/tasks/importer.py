@@ -52,14 +52,13 @@ class Importer:
     def update(self, modules: Modules) -> None:
         """Add modules. If one is loaded with other content, unload all sent ones, as they may refer to it."""
         self.modules.update(modules)
-        loaded = {name: self._digest(name) for name in self.modules if name in sys.modules}
-        ours = [name for name, digest in loaded.items() if digest or (self._is_first and name not in self._resident)]
-        if any(loaded[name] != self.modules[name][0] for name in ours):
-            for name in ours:
-                parent, _, leaf = name.rpartition(".")
-                del sys.modules[name]
-                if parent in sys.modules and parent not in ours:
-                    vars(sys.modules[parent]).pop(leaf, None)
+        if any(digest != self.modules[name][0] for name, digest in self._loaded().items()):
+            self._unload()
+
+    def clear(self) -> None:
+        """Unload and forget all sent modules."""
+        self._unload()
+        self.modules.clear()
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
@@ -81,9 +80,23 @@ class Importer:
         spec.submodule_search_locations = [os.path.dirname(file)] if is_package else None
         return spec
 
-    def _digest(self, name: str) -> str | None:
-        loader = getattr(getattr(sys.modules[name], "__spec__", None), "loader", None)
-        return getattr(loader, "digest", None) if type(loader).__name__ == SentLoader.__name__ else None
+    def _loaded(self) -> dict[str, str | None]:
+        """Return the digests of the loaded modules that are this importer's to replace; None for one from the disk."""
+        loaded: dict[str, str | None] = {}
+        for name in self.modules.keys() & sys.modules.keys():
+            loader: Any = getattr(getattr(sys.modules[name], "__spec__", None), "loader", None)
+            if type(loader).__name__ == SentLoader.__name__:
+                loaded[name] = loader.digest
+            elif self._is_first and name not in self._resident:
+                loaded[name] = None
+        return loaded
+
+    def _unload(self) -> None:
+        for name in (loaded := self._loaded()):
+            parent, _, leaf = name.rpartition(".")
+            del sys.modules[name]
+            if parent in sys.modules and parent not in loaded:
+                vars(sys.modules[parent]).pop(leaf, None)
 
 
 def _is_importer(finder: object) -> bool:
@@ -92,7 +105,7 @@ def _is_importer(finder: object) -> bool:
     )  # also of another copy of this file
 
 
-def stand_in(modules: Modules) -> None:
-    """Let a process that has an application of its own import those of the modules that it lacks."""
-    importer: Any = next(filter(_is_importer, sys.meta_path), None) or Importer(is_first=False)
-    importer.update(modules)
+def stand_in() -> Importer:
+    """Return the importer with which a process that has an application of its own imports the modules that it lacks."""
+    found: Any = next(filter(_is_importer, sys.meta_path), None)
+    return found or Importer(is_first=False)

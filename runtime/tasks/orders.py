@@ -37,7 +37,7 @@ class Orders:
         fn, bound, keywords = unwrapped(fn)
         if bound or keywords:
             args, kwargs = (*bound, *args), keywords | kwargs
-        if args and type(args[0]) is list and name_of(fn) == BATCH:
+        if args and args[0].__class__ is list and name_of(fn) == BATCH:
             options = self._shuffles.options_for(args[0], options)
         parts = captured(fn)
         key = (options, *map(id, parts)) if parts else (options, name_of(fn), is_async(fn), not declaration_of(fn))
@@ -80,8 +80,10 @@ class Orders:
         job, options, group = chunk.job, chunk.job.options, chunk.job.options.group
         payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
         flags = job.is_map, job.spreads, job.is_chunked, options.keep
-        of_group = () if group is None or job.is_async else (group.name, group.initializer, group.tasks_per_worker)
-        return Order(job.name, job.function, job.digest, *flags, options.timeout, payloads, *of_group)
+        order = Order(job.name, job.function, job.digest, *flags, options.timeout, payloads)
+        if group is None or job.is_async:
+            return order
+        return order._replace(group=group.name, initializer=group.initializer, tasks_per_worker=group.tasks_per_worker)
 
     def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
         job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)

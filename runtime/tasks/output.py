@@ -43,8 +43,9 @@ def log_levels() -> dict[str, int]:
     root = logging.root
     if _PROBE not in getattr(root, "_cache", ()):
         root.isEnabledFor(_PROBE)
-        loggers = {**root.manager.loggerDict, "": root}
+        loggers = root.manager.loggerDict.copy()
         levels = {name: it.level for name, it in loggers.items() if isinstance(it, logging.Logger) and it.level}
+        levels[""] = root.level
         _levels = _levels if levels == _levels else levels
     return _levels
 
@@ -73,7 +74,7 @@ def _handle(fields: dict[str, Any], mark: str) -> None:
 
 
 class Pipes:
-    """The node's end of a worker's pipes. `deliver` is called with a stream's name and whole lines."""
+    """The node's end of a worker's pipes. `deliver` is called with a stream's name and its text."""
 
     def __init__(self, descriptors: Sequence[int]) -> None:
         """Read these descriptors, which are in the order of `STREAMS`."""
@@ -113,7 +114,7 @@ class Pipes:
         stream = self._streams[descriptor]
         data = self._unfinished.pop(stream, b"") + data
         end = data.rfind(b"\n") + 1
-        if len(data) - end > (BURST_BYTES if stream == RECORDS else LINE_BYTES):
+        if len(data) - end > (BURST_BYTES if stream == RECORDS else LINE_BYTES if self.is_bounded else 0):
             end = len(data)
         if end < len(data):
             self._unfinished[stream] = data[end:]

@@ -139,10 +139,7 @@ class Packer:
         unpickler = _Unpickler(io.BytesIO(pickled), buffers=buffers)
         unpickler.packer = self
         try:
-            if self.scripts is None:
-                return unpickler.load()
-            with self.scripts.loading(is_kept=is_kept):
-                return unpickler.load()
+            return unpickler.load() if self.scripts is None else self.scripts.load(unpickler, is_kept=is_kept)
         except (CodecError, Unreachable):
             raise
         except ModuleNotFoundError as error:
@@ -301,8 +298,15 @@ class _Pickler(ByValuePickler):
             raise CodecError(f"a task's function, argument or result cannot be pickled: {error}") from error
 
     def reducer_override(self, obj: object) -> Any:
-        if obj is _ref or obj is _kept or obj is _class:
-            return NotImplemented
+        if type(obj) is FunctionType:
+            return self._reduce_function(obj)
+        if isinstance(obj, type):
+            return self._reduce_class(obj)
+        if type(obj) is CodeType:
+            return _load_code, (_dump_code(obj), obj.co_filename)
+        return self._reduce_object(obj) or self._reduce_code(obj)
+
+    def _reduce_object(self, obj: object) -> Any:
         if type(obj) is ArraySharing:
             self._sharing = obj
         elif self._sharing is not None and (array := self._sharing.reduce(obj)) is not None:
@@ -312,12 +316,6 @@ class _Pickler(ByValuePickler):
                 return dict, (dict(os.environ),)
             if (array := reduce_writable(obj)) is not None:
                 return array
-        if (by_name := reduce_process_wide(obj)) is not None:
-            return by_name
-        if self.classes and isinstance(obj, type) and obj in self.classes:
-            return _class, self.classes[obj]
-        if type(obj) is CodeType:
-            return _load_code, (_dump_code(obj), obj.co_filename)
         if isinstance(obj, ActorRef):
             return _ref, (obj._type_name, obj._key, obj._node)
         if self._is_argument and cast("Any", obj).__class__ is Kept:
@@ -330,19 +328,28 @@ class _Pickler(ByValuePickler):
                 return reduce_error(obj)
         if obj is not sys.stdout and obj is not sys.stderr:  # these arrive as the worker's own
             refuse_detached(obj, Actor)
-        reduced: Any = reduce_table(obj) or reduce_cached(obj) or cast("Any", super()).reducer_override(obj)
-        if reduced is NotImplemented:
-            reduced = reduce_sourceless(self, obj) or NotImplemented
-        if reduced is NotImplemented or len(reduced) != 6:
-            return reduced
-        if type(obj) is FunctionType:
-            self._has_code = True
-            restore_received(obj, reduced)
-            if self._stamper is not None:
-                self._stamper.function(obj, reduced)
-        return self._class_by_value(obj, reduced) if isinstance(obj, type) else reduced
+        return reduce_process_wide(obj) or reduce_table(obj) or reduce_cached(obj)
 
-    def _class_by_value(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    def _reduce_code(self, obj: object) -> Any:
+        """Reduce as cloudpickle does, which sends by value what cannot be imported."""
+        reduced = cast("Any", super()).reducer_override(obj)
+        return (reduce_sourceless(self, obj) or NotImplemented) if reduced is NotImplemented else reduced
+
+    def _reduce_function(self, fn: FunctionType) -> Any:
+        reduced: Any = NotImplemented if fn.__module__ == __name__ else self._reduce_code(fn)
+        if reduced is not NotImplemented:
+            self._has_code = True
+            restore_received(fn, reduced)
+            if self._stamper is not None:
+                self._stamper.function(fn, reduced)
+        return reduced
+
+    def _reduce_class(self, cls: type) -> Any:
+        if self.classes and cls in self.classes:
+            return _class, self.classes[cls]
+        reduced = self._reduce_code(cls)
+        if reduced is NotImplemented or len(reduced) != 6:  # by name
+            return reduced
         if self.classes is not None and len(pickled := _pickled(cls, self._stamper)) < FILE_BYTES:
             return _class, self.classes.setdefault(cls, (next(_serials), pickled))
         _is_own.setdefault(cls, True)

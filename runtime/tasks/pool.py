@@ -193,6 +193,8 @@ class WorkerPool:
             process = subprocess.Popen(
                 [sys.executable, "-c", program, *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
+                stdout=None if sys.__stdout__ else subprocess.DEVNULL,  # workers redirect these, so they must exist
+                stderr=None if sys.__stderr__ else subprocess.DEVNULL,
                 env={**os.environ, "PYTHONHASHSEED": str(seed)},
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,  # Ctrl-C and signals to the node's group must leave it to clean up

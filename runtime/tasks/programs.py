@@ -9,12 +9,13 @@ from __future__ import annotations
 import inspect
 import operator
 import pickle
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from . import importer
 from .channels import PIECE_BYTES, Channels
 from .execution import Notice, Program
+from .importer import Modules
 from .jobs import Payload, handles_in
 from .kept import Kept
 from .output import log_levels
@@ -39,7 +40,8 @@ class Programs:
         self._sent: dict[str, Program] = {}
         self._received: dict[str, Program] = {}
         self._arriving: dict[str, dict[str, bytes]] = {}
-        self._on_loop: Program | None = None
+        self._on_loop: dict[str, Program] = {}
+        """The programs that have given modules to this process, the latest last."""
         self._compared: dict[str, tuple[Program, Program]] = {}
         self._installer: tuple[object, Kept[Any]] | None = None
         channels.handlers.update(source=self._on_source, program=self._on_program)
@@ -70,7 +72,7 @@ class Programs:
         if program is before:
             return
         self._sent[node] = program
-        modules = program.modules if self._roster.pickles_with(node) else {}
+        modules: Modules = program.modules if self._roster.pickles_with(node) else {}
         known = {digest for digest, *_ in before.modules.values()} if before else set[str]()
         for digest, source in {digest: source for digest, _, _, source in modules.values()}.items():
             for start in range(0, len(source), PIECE_BYTES) if digest not in known else ():
@@ -82,13 +84,16 @@ class Programs:
         """Forget a node that is gone."""
         for table in (self._sent, self._received, self._arriving, self._compared):
             table.pop(node, None)
+        if self._on_loop.pop(node, None) and not self._on_loop:
+            importer.stand_in().clear()  # the node's own imports must not find a former submitter's code
 
     def stand_in(self, node: str) -> None:
         """Let a submitter's async tasks, which run in this process, import the modules that it lacks."""
         program = self._received.get(node)
-        if program is not None and program.modules and program is not self._on_loop:
-            self._on_loop = program
-            importer.stand_in(program.modules)
+        if program is not None and program.modules and program is not next(reversed(self._on_loop.values()), None):
+            self._on_loop.pop(node, None)
+            self._on_loop[node] = program
+            importer.stand_in().update(program.modules)
 
     def differences(self, node: str) -> Iterator[Notice]:
         """Yield what is newly known to differ between this process and a submitter's."""
@@ -113,7 +118,7 @@ class Programs:
         if not modules:
             return function
         if self._installer is None or self._installer[0] is not modules:
-            text = f"{inspect.getsource(importer)}\nstand_in(modules)"
+            text = f"{inspect.getsource(importer)}\nstand_in().update(modules)"
             installer = Call(exec, (text, {"__name__": "ringcast_importer", "modules": modules}))
             self._installer = modules, self._transfers.own(self._packer.dump(installer, file_bytes=0).payload[0])
         holds.append(kept := self._installer[1])
@@ -126,9 +131,9 @@ class Programs:
             arriving[digest] = arriving.get(digest, b"") + piece
 
     def _on_program(self, node: str, listed: dict[str, Any], versions: dict[str, str], levels: dict[str, int]) -> None:
-        before = self._received[node].modules if node in self._received else {}
+        before: Modules = self._received[node].modules if node in self._received else {}
         sources = {digest: source for digest, _, _, source in before.values()} | self._arriving.pop(node, {})
-        modules: Mapping[str, importer.Sent] = {
+        modules: Modules = {
             name: (digest, path, is_package, sources.get(digest, b""))
             for name, (digest, path, is_package) in (listed.items() if self._roster.pickles_with(node) else ())
         }

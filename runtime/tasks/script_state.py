@@ -20,7 +20,7 @@ import sys
 import weakref
 from collections.abc import Callable, Generator
 from functools import partial
-from types import CellType, FunctionType, ModuleType
+from types import CellType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, cast
 
 from ...actors.pickler import ByValuePickler
@@ -38,7 +38,7 @@ _SCRIPT, _STAMPS = "__ringcast_script__", "__ringcast_stamps__"
 _PROCESS = os.urandom(8).hex()
 _IMMUTABLE = (type(None), bool, int, float, str, bytes, tuple, frozenset, FunctionType, ModuleType, type)
 
-_counter = itertools.count()
+_counter = itertools.count(1)
 _serials: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
 """A number for each class and each code object. Unlike an id, it is not used again."""
 
@@ -69,7 +69,11 @@ class Stamper:
         if "<locals>" in cls.__qualname__ or not is_script(cls.__module__):
             return None
         names = next((it for it in self._namespaces.values() if it.get(cls.__qualname__) is cls), None)
-        content = {name: value for name, value in attributes.items() if name != "__slotnames__"}  # pickle's own cache
+        content = {
+            name: id(value) if name.startswith("__") and not isinstance(value, _IMMUTABLE) else value
+            for name, value in attributes.items()  # the tables of dataclasses and models are large, and hold no state
+            if name != "__slotnames__"  # pickle's own cache
+        }
         return self._token(names or vars(sys.modules.get(cls.__module__, cls))), self._stamp((cls, content))
 
     def _token(self, names: object) -> str:
@@ -78,6 +82,8 @@ class Stamper:
     def _stamp(self, value: object) -> Stamp:
         if type(value) is ModuleType:
             return value.__name__.encode()
+        if _is_bare(value) and is_script((fn := cast("FunctionType", value)).__globals__.get("__name__")):
+            return b"%08x" % _serial(fn.__code__)
         if id(value) not in self._stamps:
             self._stamps[id(value)] = value, _Digester().digest(value)
         return self._stamps[id(value)][1]
@@ -85,6 +91,8 @@ class Stamper:
 
 def _aliased(fn: FunctionType) -> set[int]:
     """Return the ids of the defaults that are also globals, as a sentinel is. The two must arrive together."""
+    if not (fn.__defaults__ or fn.__kwdefaults__):
+        return set()
     defaults = [*(fn.__defaults__ or ()), *(fn.__kwdefaults__ or {}).values()]
     mutable = {id(value) for value in defaults if not isinstance(value, _IMMUTABLE)}
     return mutable and mutable.intersection(map(id, fn.__globals__.copy().values()))
@@ -96,10 +104,10 @@ class _Digester(ByValuePickler):
     def __init__(self) -> None:
         self._hash = digest = hashlib.sha256()
 
-        class Sink:
-            write = digest.update
+        def take_buffer(buffer: pickle.PickleBuffer) -> None:
+            digest.update(buffer.raw())
 
-        cast("Any", super()).__init__(Sink, protocol=5, buffer_callback=lambda buffer: digest.update(buffer.raw()))
+        cast("Any", super()).__init__(SimpleNamespace(write=digest.update), protocol=5, buffer_callback=take_buffer)
 
     def digest(self, value: object) -> Stamp:
         try:
@@ -117,14 +125,14 @@ class _Digester(ByValuePickler):
             cells = [_content(cell) for cell in obj.__closure__ or ()]
             return list, (), None, iter([_serial(obj.__code__), obj.__defaults__, obj.__kwdefaults__, vars(obj), cells])
         if is_cached(obj):
-            return list, (), None, iter([obj.__wrapped__])
+            return list, (), None, iter([cast("Any", obj).__wrapped__])
         if isinstance(obj, type):
             return int, (_serial(obj),)
         return reduce_process_wide(obj) or reduce_table(obj) or super().reducer_override(obj)
 
 
 def _serial(key: object) -> int:
-    return _serials.setdefault(key, next(_counter))
+    return _serials.get(key) or _serials.setdefault(key, next(_counter))
 
 
 def _content(cell: CellType) -> object:
@@ -191,14 +199,13 @@ class ScriptState:
         _, script, name = self._superseded.get(id(fn), (None, None, ""))
         return fn if script is None else script.received[name]
 
-    @contextlib.contextmanager
-    def loading(self, *, is_kept: bool) -> Generator[None]:
-        """Enclose a load. The globals in a kept value may be old, so they give way to those of the call."""
+    def load(self, unpickler: pickle.Unpickler, *, is_kept: bool) -> Any:
+        """Load a value. The globals in a kept one may be old, so they give way to those of the call."""
         if not self._depth:
             self._superseded.clear()
         self._depth, self._kept_depth = self._depth + 1, self._kept_depth + is_kept
         try:
-            yield
+            return unpickler.load()
         finally:
             self._depth, self._kept_depth = self._depth - 1, self._kept_depth - is_kept
             if not self._depth:
@@ -253,7 +260,7 @@ class ScriptState:
             script.bind(cls.__qualname__, cls)
 
     def _script(self, token: str) -> _Script:
-        script = self._scripts[token] = self._scripts.pop(token, None) or _Script()
+        script = self._scripts[token] = self._scripts.pop(token) if token in self._scripts else _Script()
         if len(self._scripts) > SCRIPTS_MAX:
             del self._scripts[next(token for token, it in self._scripts.items() if not it.pinned or it is script)]
         return script

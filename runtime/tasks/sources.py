@@ -130,10 +130,10 @@ class Sources:
             self._read(files, name, names["__file__"], spec, "__path__" in names)
         if self._script_imports is None:
             self._script_imports = _script_imports()
-        names = [*self._script_imports, *wanted.copy(), *(name for file in files.values() for name in file.imports)]
+        named = [*self._script_imports, *wanted.copy(), *(name for file in files.values() for name in file.imports)]
         folders: dict[str, list[str]] = {}
-        for name in names:  # grows while it is read
-            self._find(files, folders, name, names)
+        for name in named:  # grows while it is read
+            self._find(files, folders, name, named)
         self._files, modules = files, {name: file.sent for name, file in files.items()}
         self.modules = self.modules if modules == self.modules else modules
         self.versions = self.versions if versions == self.versions else versions
@@ -170,7 +170,7 @@ class Sources:
     def _read(self, files: dict[str, _File], name: str, path: str, version: Any, is_package: bool) -> list[str]:
         """Add a module to `files` if it can be read, and return the names that it imports."""
         file = self._files.get(name)
-        if file is None or not (file.version is version or (type(version) is tuple and file.version == version)):
+        if file is None or not (file.version is version or (version.__class__ is tuple and file.version == version)):
             try:
                 source = getattr(getattr(version, "loader", None), "get_data", _content)(path)
             except OSError:
@@ -220,7 +220,7 @@ def _globals_of(module: object) -> dict[str, Any]:
 
 @functools.cache
 def _is_installed(name: str, file: str) -> bool:
-    if "-packages/" in file or file.startswith(_standard_library()):
+    if "/site-packages/" in file or "/dist-packages/" in file or file.startswith(_standard_library()):
         return True
     return name.partition(".")[0] in _recorded(_root_of(name, file))
 

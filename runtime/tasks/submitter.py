@@ -371,8 +371,8 @@ class Submitter:
     def _on_refusal(self, node: str, number: int, tasks: int, why: str, module: str | None, is_forbidden: bool) -> None:
         chunk = self._end(node, number)
         refused = chunk.pop(tasks)
-        if module is not None:
-            self._on_notice(node, "a node lacks a module, and leaves its tasks to the others", {"reason": why})
+        if self._roster.pickles_with(node):
+            self._on_notice(node, "a node cannot load a task's code, and leaves it to the others", {"reason": why})
         for span in refused:
             error = (NotAllowed if is_forbidden else CodecError)(f"node {node} cannot run task {span.job.name}: {why}")
             span.refusals = {**(span.refusals or {}), node: error}

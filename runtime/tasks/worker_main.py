@@ -202,7 +202,7 @@ class WorkerMain:
         with self._scripts.initializing():
             calls = load_function(self._packer, order._replace(function=order.initializer))
         try:
-            for function, args in calls() if callable(calls) else calls:  # a callable raises why it is not available
+            for function, args in calls if calls.__class__ is tuple else calls():  # that raises why a file is lost
                 completed(self._scripts.lasting(function)(*args))
         except BaseException as error:
             self._send(SPENT)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, as_completed, wait
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -89,7 +90,8 @@ def test_shutdown_finishes_the_work_but_not_an_abandoned_endless_map(pool: Execu
 
 
 def test_a_failed_start_leaves_no_thread(pool: Executor) -> None:
-    for options in ({"slots": 0}, {"workers": 2}, {"listen": pool.node.address}):
+    wrong: list[dict[str, Any]] = [{"slots": 0}, {"workers": 2}, {"listen": pool.node.address}]
+    for options in wrong:
         with pytest.raises(ConfigError):
             Executor(discovery=[], **options)
     assert [thread.name for thread in threading.enumerate()].count("ringcast-executor") == 1

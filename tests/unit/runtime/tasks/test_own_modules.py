@@ -180,6 +180,7 @@ def test_an_async_task_gets_the_modules_that_its_node_lacks(pool: Executor, far:
     assert [entry["module"] for entry in logs if "module" in entry] == ["of_the_node"]
 
 
+@pytest.mark.slow
 def test_a_module_from_the_nodes_disk_is_not_kept_for_the_next_submitter(far: Machine) -> None:
     for number in (1, 22):
         (far.folder / "plugin.py").write_text(f"number = {number}")

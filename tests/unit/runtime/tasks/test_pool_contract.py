@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import operator
 import os
 import resource
 import subprocess
@@ -19,7 +20,7 @@ import numpy
 import psutil
 import pytest
 
-from ringcast import CodecError, Executor, Labels, Node, NodeConfig, Seeds
+from ringcast import CodecError, Executor, Labels, NodeConfig, Seeds
 from ringcast.runtime.tasks import folders, run
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.tasks import work
@@ -97,7 +98,7 @@ def test_a_failed_initializer_breaks_only_its_executor(pool: Executor, caplog: p
 
 def test_a_worker_is_replaced_after_its_tasks(pool: Executor) -> None:
     with pool.node.tasks(on=Labels(place="far")).executor(1, max_tasks_per_child=2) as executor:
-        pids = list(executor.map(lambda _: os.getpid(), range(5), chunksize=5))
+        pids = list(executor.map(operator.call, [os.getpid] * 5, chunksize=5))
     assert [pids.index(pid) for pid in pids] == [0, 0, 2, 2, 4]
 
 
@@ -185,14 +186,14 @@ def test_a_worker_is_killed_before_its_node_when_memory_runs_out(pool: Executor)
     assert int(pool.submit(score.read_text).result()) == min(int(score.read_text()) + 500, 1000)
 
 
-async def test_a_start_removes_the_folders_of_killed_nodes_only(tmp_path: Path) -> None:
+def test_a_start_removes_the_folders_of_killed_nodes_only(tmp_path: Path) -> None:
     parent = folders.MEMORY_FOLDER if os.path.isdir(folders.MEMORY_FOLDER) else str(tmp_path)
     (abandoned, lock), (held, other_lock) = folders.make_folder(parent), folders.make_folder(parent)
     Path(abandoned, "value").touch()
     os.close(lock)
-    async with Node(cluster=new_cluster(), discovery=[], data_dir=tmp_path) as node:
+    with Executor(cluster=new_cluster(), discovery=[], data_dir=tmp_path) as executor:
         if parent != folders.MEMORY_FOLDER:
-            await node.put(1)
+            executor.put(1)
         assert (os.path.exists(abandoned), os.path.exists(held)) == (False, True)
     folders.remove_folder(held)
     os.close(other_lock)
