@@ -2,7 +2,8 @@
 
 The node that opens a cluster owns it: it runs the scheduler, and asks each member for a Dask worker. Both run in
 processes of the `WorkerPool`, so they end with their node. A member ends its worker when the owner asks or is lost.
-All get the owner's modules when they start, and again when the owner imports or reloads one.
+All get the owner's modules when they start, and again when the owner imports or reloads one. The
+scheduler pauses until they have arrived, because Dask's tasks take another way and could overtake them.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import contextlib
 import itertools
 import sys
 import tempfile
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -23,7 +25,7 @@ from ringcast.errors import ConfigError, NodeStopped, WorkerLost
 
 from ...discovery.address import join_address, split_address
 from .channels import Channels
-from .dask_server import start_server
+from .dask_server import pause, resume, start_server
 from .execution import Death, Notice, Order, Report, Scope
 from .output import show
 from .packing import Packer
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
 
 START_SECONDS = 30.0
 STOP_SECONDS = 5.0
-"""How long the owner waits for the members' workers to start, and to end."""
+"""How long the owner waits for the members' workers to start, and to end or take new modules."""
 
 RESTART_SECONDS = 0.5
 RESTART_SECONDS_MAX = 30.0
@@ -52,6 +54,35 @@ class _Cluster:
     request: tuple[str, str, str, int | None]
     workers: dict[str, str] = field(default_factory=dict[str, str])
     is_open: bool = True
+
+
+class _Server:
+    """A process that runs a Dask scheduler or worker for `owner`. Its main thread is free for calls."""
+
+    def __init__(self, process: ProcessWorker, owner: str, kind: str, packer: Packer) -> None:
+        self.process, self.owner, self.kind, self._packer = process, owner, kind, packer
+        self.is_started = False
+        self._calls: deque[asyncio.Event] = deque()
+
+    def send(self, function: Callable[..., object], *args: object) -> None:
+        call = self._packer.pack((function, args, dict[str, Any]()))
+        self.process.start(Order(f"Dask {self.kind}", None, "", False, False, False, False, None, [call]))
+
+    def call(self, function: Callable[[], object]) -> asyncio.Event:
+        """Call a function behind what was sent before. The event is set when it has returned, or the process ended."""
+        self.send(function)
+        self._calls.append(asyncio.Event())
+        return self._calls[-1]
+
+    async def ended(self) -> object:
+        try:
+            while not isinstance(event := await self.process.next_event(), Death):
+                if isinstance(event, Report):
+                    self._calls.popleft().set()
+            return event
+        finally:
+            while self._calls:
+                self._calls.pop().set()
 
 
 class _ImportWatch:
@@ -89,13 +120,17 @@ class DaskHost:
         self._host, self._channels, self._roster = host, channels, roster
         self._packer, self._pool, self._reserve = packer, pool, reserve
         self._programs, programs.on_received = programs, self._follow
-        self._processes: dict[ProcessWorker, str] = {}
+        self._servers: list[_Server] = []
+        self._shared: object = None
+        self._behind: dict[int, set[str]] = {}
+        """For each change of the modules, the members whose workers do not have it yet."""
         self._numbers = itertools.count()
         self._clusters: dict[int, _Cluster] = {}
         self._workers: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._schedulers: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
         channels.handlers.update(dask_start=self._on_start, dask_stop=self._on_stop, dask_state=self._on_state)
+        channels.handlers.update(dask_sync=self._on_sync, dask_synced=self._on_synced)
 
     @contextlib.asynccontextmanager
     async def cluster(self, certificate: str, key: str, slots: int | None) -> AsyncIterator[str]:
@@ -158,16 +193,47 @@ class DaskHost:
                     await self._changed.wait()
 
     def _on_import(self) -> None:
-        self._follow(self._roster.me)
-        for cluster in self._clusters.values():
-            for node in cluster.workers:
+        modules = self._programs.own().modules
+        if modules is not self._shared and self._host.ended is None:
+            self._shared = modules
+            schedulers = [server for server in self._servers if server.kind == "Scheduler" and server.is_started]
+            for scheduler in schedulers:
+                scheduler.call(pause)
+            self._follow(self._roster.me)
+            self._host.background(self._share(schedulers))
+
+    async def _share(self, paused: list[_Server]) -> None:
+        members = {node for cluster in self._clusters.values() for node in cluster.workers}
+        behind = self._behind[number := next(self._numbers)] = set(filter(self._roster.is_current, members))
+        try:
+            for node in sorted(behind):
                 self._programs.send(node)
+                self._channels.send(node, "dask_sync", number)
+            await self._until(lambda: behind.isdisjoint(self._roster.hellos), STOP_SECONDS)
+        finally:
+            del self._behind[number]
+            for scheduler in paused:
+                scheduler.call(resume)
+
+    def _on_sync(self, owner: str, number: int) -> None:
+        calls = [server.call(int) for server in self._servers if server.owner == owner and server.is_started]
+
+        async def answer() -> None:
+            for call in calls:
+                await call.wait()
+            self._channels.send(owner, "dask_synced", number)
+
+        self._host.background(answer())
+
+    def _on_synced(self, node: str, number: int) -> None:
+        self._behind.get(number, set()).discard(node)
+        self._changed.set()
 
     def _follow(self, owner: str) -> None:
         """Give the processes of an owner's clusters its current modules."""
-        for worker, served in self._processes.items():
-            if served == owner:
-                worker.enter(self._scope(owner))
+        for server in self._servers:
+            if server.owner == owner:
+                server.process.enter(self._scope(owner))
 
     def _scope(self, owner: str) -> Scope:
         program = self._programs.of(owner)  # without levels, because Dask configures logging itself
@@ -268,22 +334,22 @@ class DaskHost:
         worker = await self._pool.acquire(1, 1, is_for_dask=True, scope=self._scope(owner))
         if not isinstance(worker, ProcessWorker):
             raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")
+        self._servers.append(server := _Server(worker, owner, kind, packer))
         with contextlib.ExitStack() as stack:
             try:
-                self._processes[worker] = owner
                 self._follow(owner)
                 folder = tempfile.TemporaryDirectory(dir=self._pool.disk_folder, ignore_cleanup_errors=True)
                 host = join_address(split_address(self._roster.address)[0], 0).removesuffix(":0")
                 options = {**options, "host": host, "local_directory": stack.enter_context(folder)}
-                call = packer.pack((start_server, (kind, certificate, key, options), dict[str, Any]()))
-                worker.start(Order(f"Dask {kind}", None, "", False, False, False, False, None, [call]))
+                server.send(start_server, kind, certificate, key, options)
                 while isinstance(event := await worker.next_event(), Notice):
                     self._channels.send(owner, "notice", *event)
                 if not isinstance(event, Report):
                     raise WorkerLost(f"Dask's {kind.lower()} ended while it was starting: {event}", node=me)
                 if not isinstance(outcome := event.results[0], str):
                     raise packer.load_error(outcome)
-                yield outcome, worker.next_event
+                server.is_started = True
+                yield outcome, server.ended
             finally:
-                del self._processes[worker]
+                self._servers.remove(server)
                 self._pool.release(worker, is_usable=False)

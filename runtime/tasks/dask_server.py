@@ -14,6 +14,20 @@ from typing import Any
 MEMORY_SECONDS = 0.1
 """How often a worker's memory is compared with its limit."""
 
+_loops: list[asyncio.AbstractEventLoop] = []
+_resumed = threading.Semaphore(0)
+
+
+def pause() -> None:
+    """Stop the server's event loop until `resume`."""
+    for loop in _loops:
+        loop.call_soon_threadsafe(_resumed.acquire)
+
+
+def resume() -> None:
+    """End one `pause`."""
+    _resumed.release()
+
 
 def start_server(kind: str, certificate: str, key: str, options: dict[str, Any]) -> str:
     """Start a "Scheduler" or a "Worker" on a thread, and return its address. The process exits when that closes."""
@@ -36,6 +50,7 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
         except Exception as error:
             address.set_exception(error.__cause__ or error)
             return
+        _loops.append(asyncio.get_running_loop())
         address.set_result(server.address)
         fraction = config.get("distributed.worker.memory.terminate", None)
         if kind == "Worker" and fraction and (limit := server.memory_manager.memory_limit):

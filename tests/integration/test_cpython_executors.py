@@ -48,6 +48,10 @@ def never_skip(*why: object, **when: object) -> object:
     return unittest.skipIf(False, "")
 
 
+def once(*limit: object) -> list[None]:
+    return [None]
+
+
 @pytest.fixture(scope="module")
 def pool() -> Iterator[Executor]:
     test, support = pytest.importorskip("test"), pytest.importorskip("test.support")
@@ -63,6 +67,7 @@ def pool() -> Iterator[Executor]:
         patch.setattr(support, "Py_GIL_DISABLED", getattr(support, "Py_GIL_DISABLED", False), raising=False)
         for name in ("requires_gil_enabled", "skip_if_sanitizer"):  # the tests may be of a newer Python
             patch.setattr(support, name, never_skip, raising=False)
+        patch.setattr(support, "sleeping_retry", getattr(support, "sleeping_retry", once), raising=False)
         list(executor.map(time.sleep, [0.2] * WORKERS))
         yield executor
 

@@ -105,7 +105,7 @@ async def test_own_modules_reach_the_workers_and_a_leaking_worker_is_restarted(
             cluster=far.cluster, discovery=[Seeds([far.address])], config=NodeConfig(task_slots=0, profile="wan")
         )
         async with node, cluster(node) as address, distributed.Client(address, asynchronous=True) as client:
-            for number in (1, 22):
+            for number in (1, 2, 3, 4, 22):
                 (tmp_path / "dask_steps.py").write_text(f"{leak}def number(): return {number}")
                 importlib.invalidate_caches()
                 steps = importlib.reload(importlib.import_module("dask_steps"))

@@ -40,7 +40,7 @@ def test_a_shuffle_on_disk_loses_no_rows(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def test_a_shuffle_fails_when_its_files_are_lost(tmp_path: Path) -> None:
-    with machine(tmp_path / "far") as far, far.executor() as pool:
+    with machine(tmp_path / "far", profile="lan") as far, far.executor() as pool:
 
         def kill_before_collecting(key: Any, *_: object) -> None:
             if "groupby-collect" in str(key):

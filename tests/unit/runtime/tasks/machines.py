@@ -18,7 +18,7 @@ from tests.unit.runtime.places import new_cluster
 
 NODE = """
 import sys, ringcast
-config = ringcast.NodeConfig(task_slots=1, task_memory=int(sys.argv[2]) or None, profile="wan")
+config = ringcast.NodeConfig(task_slots=1, task_memory=int(sys.argv[2]) or None, profile=sys.argv[3])
 with ringcast.Executor(cluster=sys.argv[1], discovery=[], labels={"place": "far"}, config=config) as pool:
     print(pool.node.id, pool.node.address, flush=True)
     sys.stdin.read()
@@ -32,23 +32,26 @@ class Machine:
     address: str
     folder: Path
     process: subprocess.Popen[str]
+    profile: Any
 
     def executor(self, task_slots: int = 0, **options: Any) -> Executor:
         """Join the machine's cluster from this process."""
-        config = NodeConfig(task_slots=task_slots, profile="wan")
+        config = NodeConfig(task_slots=task_slots, profile=self.profile)
         return Executor(cluster=self.cluster, discovery=[Seeds([self.address])], hosts=[], config=config, **options)
 
 
 @contextlib.contextmanager
-def machine(folder: Path, task_memory: int = 0, **variables: str) -> Iterator[Machine]:
+def machine(
+    folder: Path, task_memory: int = 0, profile: Any = "wan", prelude: str = "", **variables: str
+) -> Iterator[Machine]:
     (folder / "tmp").mkdir(parents=True)
     cluster, environment = new_cluster(), {**os.environ, "TMPDIR": str(folder / "tmp"), **variables}
-    command = [sys.executable, "-c", NODE, cluster, str(task_memory)]
+    command = [sys.executable, "-c", prelude + NODE, cluster, str(task_memory), profile]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=folder, env=environment, text=True, **pipes) as process:
         assert process.stdout is not None
         node, address = process.stdout.readline().split()
-        yield Machine(cluster, node, address, folder, process)
+        yield Machine(cluster, node, address, folder, process, profile)
 
 
 def has_ended(process: psutil.Process) -> bool:

@@ -186,3 +186,14 @@ def test_a_module_from_the_nodes_disk_is_not_kept_for_the_next_submitter(far: Ma
         (far.folder / "plugin.py").write_text(f"number = {number}")
         with far.executor() as pool:
             assert pool.submit(lambda: importlib.import_module("plugin").number).result() == number
+
+
+@pytest.mark.slow
+def test_a_node_that_takes_no_programs_gets_the_modules_inside_the_function(project: Project, tmp_path: Path) -> None:
+    prelude = "import ringcast.runtime.tasks.service as service; service.REVISION = 0"
+    with machine(tmp_path / "earlier", prelude=prelude) as far, far.executor() as pool:
+        for number in (1, 2):
+            steps = project.load(steps=f"def add(n): return n + {number}\nasync def wait(): return {number}")
+            large = partial(script("def call(padding, add, n): return add(n)")["call"], bytes(100_000), steps.add)
+            assert [*pool.map(steps.add, [0]), *pool.map(large, [0])] == [number] * 2
+            assert pool.submit(steps.wait).result() == pool.submit(lambda steps=steps: steps.add(0)).result() == number
