@@ -69,7 +69,7 @@ class Stamper:
         if "<locals>" in cls.__qualname__ or not is_script(cls.__module__):
             return None
         names = next((it for it in self._namespaces.values() if it.get(cls.__qualname__) is cls), None)
-        content = {
+        content: dict[str, object] = {
             name: id(value) if name.startswith("__") and not isinstance(value, _IMMUTABLE) else value
             for name, value in attributes.items()  # the tables of dataclasses and models are large, and hold no state
             if name != "__slotnames__"  # pickle's own cache

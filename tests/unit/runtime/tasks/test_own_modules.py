@@ -6,6 +6,7 @@ import importlib
 import sys
 import traceback
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -196,4 +197,4 @@ def test_a_node_that_takes_no_programs_gets_the_modules_inside_the_function(proj
             steps = project.load(steps=f"def add(n): return n + {number}\nasync def wait(): return {number}")
             large = partial(script("def call(padding, add, n): return add(n)")["call"], bytes(100_000), steps.add)
             assert [*pool.map(steps.add, [0]), *pool.map(large, [0])] == [number] * 2
-            assert pool.submit(steps.wait).result() == pool.submit(lambda steps=steps: steps.add(0)).result() == number
+            assert pool.submit(steps.wait).result() == pool.submit(large, 0).result() == number
