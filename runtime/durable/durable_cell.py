@@ -427,7 +427,7 @@ class DurableCell(Cell):
         if self._may_have_strayed:
             self._may_have_strayed, self._parts = False, None
             transaction.before = self.snapshot()
-        has_attributes = len(actor.__dict__) > 2 or getattr(actor, "__slots__", ())  # besides `context` and `state`
+        has_attributes = len(actor.__dict__) > 2 or bool(getattr(actor, "__slots__", ()))  # besides context and state
         most = NOTED_MAX if has_attributes else 1
         if self._parts is None or self._parts.most < most:
             self._parts = StateParts(actor.state, most)

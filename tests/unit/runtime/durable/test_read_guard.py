@@ -104,3 +104,22 @@ async def test_reads_do_not_undo_the_change_of_a_background_task(ringcast_node: 
     await shelf.join()
     assert [await shelf.look() for _ in range(3)] == [2, 2, 2]
     assert await shelf.add("y") == 3
+
+
+async def test_a_stream_that_writes_gets_advice_that_a_durable_class_accepts() -> None:
+    class Writing(DurableActor[list[int]], name="test.AdvisedWriting"):
+        @handler(read_only=True)
+        async def before(self) -> AsyncIterator[int]:
+            self.state.append(1)
+            yield 1
+
+        @handler(background=True)
+        async def after(self) -> AsyncIterator[list[int]]:
+            async with self.context.turn():
+                self.state.append(2)
+            yield self.state
+
+    async with Node(discovery=[], store="memory:") as node:
+        with pytest.raises(RuntimeError, match=r"background=True.*context\.turn"):
+            _ = [item async for item in node.ref(Writing, 0).before()]
+        assert [state async for state in node.ref(Writing, 0).after()] == [[2]]

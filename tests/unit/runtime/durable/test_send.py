@@ -304,6 +304,28 @@ async def test_an_unreachable_target_delays_no_other_and_bounds_its_line(monkeyp
         assert [item for item, _ in runs] == ["other", 2, 3]
 
 
+@pytest.mark.parametrize("obstacle", ["an earlier release", "authorize"])
+@testing.simulated
+async def test_a_message_waits_while_its_targets_node_refuses_it(obstacle: str) -> None:
+    def authorize(caller: object, actor: object, method: str) -> bool:
+        return not (obstacle == "authorize" and method == "take")
+
+    async with testing.cluster(2, authorize=authorize) as cluster:
+        inbox = cluster.ref(Inbox, 0)
+        key = next(key for key in range(99) if cluster.owner(cluster.ref(Sender, key)) is not cluster.owner(inbox))
+        verbs = cluster.owner(inbox).node._parts.system.verbs
+        known = dict(verbs)
+        if obstacle == "an earlier release":
+            del verbs["deliver"]
+        await cluster.ref(Sender, key).post(inbox, 1)
+        await asyncio.sleep(30)
+        assert (runs, total(cluster, "messages_unsent")) == ([], 1)
+        obstacle = ""
+        verbs |= known
+        await asyncio.sleep(8)
+        assert await inbox.taken() == [1]
+
+
 @testing.simulated
 async def test_a_handler_that_outlasts_the_call_runs_once() -> None:
     async with testing.cluster(3, config=NodeConfig(ask_timeout=5.0)) as cluster:
