@@ -21,7 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, WrongArguments
 
 from ...actors.actor import Actor
 from ...actors.blame import Blame, blame
@@ -31,19 +31,20 @@ from ...actors.ref import ActorRef
 from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
 from ..flow.in_flight import LIGHT, Weighed
+from ..flow.queue_delay import LONG, QueueDelay
+from ..flow.refusals import crowded_out, mailbox_full
 from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
-from .envelope import Envelope, key_of
+from .envelope import Envelope, Sink, key_of
 from .handler_tasks import cancel_tasks
 from .lifespan import Lifespan
 from .mailbox import Mailbox, uncharge
-from .outcomes import cancelled_by_actor, classify_error, expire, forget_cancel, handle_error, shed
+from .outcomes import cancelled_by_actor, classify_error, timed_out, where
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
 from .runner import Runner, raising
 from .side_turns import SideTurn, SideTurns
 
 if TYPE_CHECKING:
-    from ..flow.queue_delay import QueueDelay
     from .explicit_turn import ExplicitTurn
     from .host import Host
     from .idempotency import Remembered
@@ -254,7 +255,7 @@ class Cell(Mailbox):
                 self.fault = None
         finally:
             if self.cancelling and self.task is not None:
-                forget_cancel(self, self.task)
+                self._forget_cancel(self.task)
             self.task = None
             self.current = None
             self.uncharge_current()
@@ -402,7 +403,7 @@ class Cell(Mailbox):
                 await asyncio.sleep(0)
                 left_off, now = now, monotonic()
                 slice_end = now + runners.share()
-                shed(self, now, now - left_off)
+                self._shed(now, now - left_off)
                 continue
             if self.side is not None and self._must_wait(self.side, mailbox[0][0]):
                 if self.requests or not await self._wait_for_side_turns(self.side) or self.fault is not None:
@@ -421,7 +422,7 @@ class Cell(Mailbox):
             if self.parked or self.deferred:
                 self.room()
             if now > deadline:
-                expire(self, envelope)
+                self._expire(envelope)
             elif message.is_side:
                 self.start_side_turn(envelope)
                 if self.fault is not None:
@@ -436,7 +437,7 @@ class Cell(Mailbox):
                     if sink is not None and not message.streams:
                         sink.reply(number, value)
                 except BaseException as error:
-                    if handle_error(self, envelope, error):
+                    if self._handle_error(envelope, error):
                         return
             if self.charged is not None:
                 self.uncharge_current()
@@ -457,12 +458,128 @@ class Cell(Mailbox):
             if sink is not None and not envelope[0].streams:
                 sink.reply(number, value)
         except BaseException as error:
-            return handle_error(self, envelope, error)
+            return self._handle_error(envelope, error)
         return False
 
     def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
         """Return the coroutine of a turn that does not start inline."""
         return self.host.invoke(self, envelope)
+
+    # ---- calls that end without a reply ----------------------------------------------------------
+    # A queued call that is cancelled or expires has certainly not run. A running one is cancelled only if its handler
+    # allows that. `blame` decides whether an error fails the actor.
+
+    def _handle_error(self, envelope: Envelope, error: BaseException) -> bool:
+        """Handle an exception from a handler; return whether the actor has failed."""
+        if isinstance(error, asyncio.CancelledError):
+            task = asyncio.current_task()
+            assert task is not None
+            if self._was_cancelled(task, envelope):
+                return False
+            if task.cancelling():
+                raise error
+        self.current = None  # a CancelledError here came from something that the handler awaited
+        return self.raised(envelope, classify_error(self, envelope[0], error))
+
+    def _was_cancelled(self, task: asyncio.Task[Any], envelope: Envelope) -> bool:
+        """Handle a `CancelledError` from a handler; return whether nothing more needs to be done."""
+        by_caller = self.cancelling == self.turn
+        self._forget_cancel(task)
+        if by_caller:
+            return True
+        if not task.cancelling():
+            return False
+        if self.retiring is not None:
+            why = "was cancelled because its activation is ending"
+        else:
+            why = "was cancelled from outside: some code cancelled the reused task of an earlier turn"
+        self.host.cut_short(self, envelope, why)
+        if self.host.runners.is_closed:
+            return False
+        task.uncancel()  # later turns and the normal shutdown must still run
+        return True
+
+    def _forget_cancel(self, task: asyncio.Task[Any]) -> None:
+        """Withdraw a caller's cancellation from the task, so that it does not affect later turns."""
+        if self.cancelling:
+            self.cancelling = 0
+            task.uncancel()
+
+    def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
+        """Cancel a call, or report where it is if its time has run out.
+
+        Returns:
+            Whether the call was found in this activation.
+        """
+        if self.parked and (parked := self.parked.pop((sink, number), None)) is not None:
+            if expired:
+                place = where(self, "waiting for room in the mailbox")
+                sink.fail(number, mailbox_full(self.name, parked[0][0].name, self.host.node_id, place))
+            return True
+        if self.queue and (envelope := self.host.queues.withdraw(self, (sink, number))) is not None:
+            uncharge(envelope)
+            self.room()
+            if expired:
+                self._expire(envelope)
+            return True
+        current = self.current
+        if current is not None and current[3] == sink and current[4] == number:
+            self._cancel_running(current, self.turn, self.task, self.since, expired)
+            return True
+        if self.side and (turn := self.side.turn_of(sink, number)) is not None:
+            envelope, task, since, _ = self.side[turn]
+            self._cancel_running(envelope, turn, task, since, expired)
+            return True
+        return False
+
+    def _expire(self, envelope: Envelope) -> None:
+        """Fail a message whose deadline passed while it was queued."""
+        message, sink = envelope[0], envelope[3]
+        place = where(self, "queued")
+        if sink is None:
+            self.host.dead_letter(self, envelope, f"its time ran out while it was {place}")
+        else:
+            sink.fail(envelope[4], timed_out(self, message, NOT_SENT, place))
+
+    def _shed(self, now: float, away: float) -> None:
+        """Drop the messages at the head of a queue that cannot be answered in time; see `flow.queue_delay`.
+
+        Called each time a drain has yielded to the loop.
+
+        Args:
+            now: The monotonic time.
+            away: Seconds that other tasks ran while the drain yielded.
+        """
+        queue, backlog = self.queue, self.backlog
+        left = queue[-1][5] - now if queue else math.inf
+        if not queue or left == math.inf or queue[0][5] - now >= LONG * (backlog.longest if backlog else left):
+            self.backlog = None
+            return
+        if backlog is None:
+            backlog = self.backlog = QueueDelay(now, self.number, left)
+        backlog.look(now, self.number, left, away)
+        while queue and backlog.drops(queue[0][5] - now, left, len(queue)):
+            envelope = queue.popleft()
+            uncharge(envelope)
+            self.room()
+            if (sink := envelope[3]) is not None:
+                sink.fail(envelope[4], crowded_out(self.name, envelope[0].name, self.host.node_id, len(queue)))
+            else:
+                self.host.dead_letter(self, envelope, "the actor is overloaded, and the message was about to expire")
+
+    def _cancel_running(
+        self, envelope: Envelope, turn: int, task: asyncio.Task[None] | None, since: float, expired: bool
+    ) -> None:
+        message, sink = envelope[0], envelope[3]
+        if expired and sink is not None:
+            place = f"running for {monotonic() - since:.1f} s on node {self.host.node_id}"
+            sink.fail(envelope[4], timed_out(self, message, MAYBE_EXECUTED, place))
+        if task is not None and (message.options.cancellable or message.streams) and not self.is_saving:
+            if task is self.task:
+                self.cancelling = turn
+                task.cancel()
+            elif self.side:
+                self.side.cancel(turn)
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Pass a turn's error to the caller, the supervisor or the dead letters; return whether the actor failed."""
@@ -512,7 +629,7 @@ class Cell(Mailbox):
                 set_turn((self, turn, envelope))
                 await request.run(self._run_handler(envelope))
         except BaseException as error:
-            handle_error(self, envelope, error)
+            self._handle_error(envelope, error)
         finally:
             self.current = None
             self.requests.popleft()

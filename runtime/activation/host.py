@@ -10,19 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import math
 import random
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, NodeStopped, RingcastError, StoreError, Unreachable
-from ringcast.logger import get_logger
 
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef, display, is_spawned
@@ -32,8 +30,9 @@ from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
-from ..flow.scheduler import Scheduler, Throttle
-from ..flow.slices import BUDGET, CHECK, SHORT, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_slice, run_to_end
+from ..flow.scheduler import Throttle
+from ..flow.slices import BUDGET, CHECK, SHORT, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
+from .background import Background
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
 from .delivery import Delivery
@@ -44,7 +43,7 @@ from .idle_sweep import IdleSweep
 from .kinds import Kind, Kinds
 from .lingering import Lingering, side_work
 from .mailbox import Mailbox
-from .outcomes import cancel_call, stopped
+from .outcomes import stopped
 from .ownership import FENCED, Ownership
 from .queue_search import QueueSearch
 from .runner import Runners
@@ -67,7 +66,7 @@ STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
 
-class Host:
+class Host(Background):
     """The activations of one node."""
 
     def __init__(
@@ -79,10 +78,8 @@ class Host:
         dead: DeadLetters,
     ) -> None:
         """Create an empty host. The node later sets the attributes that are only annotated here."""
-        self.node_id = node_id
-        self.loop: asyncio.AbstractEventLoop
+        super().__init__(node_id, kinds, codec)
         self.router = router
-        self.codec = codec
         self.dead = dead
         self.gate: Gate
         self.ownership: Ownership
@@ -95,56 +92,39 @@ class Host:
         """Sends a message on to the node that owns its actor."""
         self.rng = random.Random(zlib.crc32(node_id.encode()))
         """Draws the jitter of restarts and retries."""
-        self.view_number = 0
-        self.is_leaving = False
-        """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.move_seconds = math.inf
         """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.busy_seconds = UNREAD_SECONDS
         """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
-        self.kinds = kinds
         self.runners = Runners()
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
         self.instrument: Instrument | None = None
         """Set only while the node's timings are being sampled."""
         self.queues = QueueSearch()
-        self.on_failure: Callable[[BaseException], None] | None = None
-        """Stops the node after an internal error in work that runs in slices."""
-        self._scheduler = Scheduler(self.background, self._job_failed)
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
         self._window_open = False
         self.outflows: dict[Sink, dict[int, Outflow]] = {}
         """The open streams by reader and call number."""
-        self.log = get_logger("ringcast").bind(node=node_id)
         self.activations = 0
         self.epochs = 0
         """The number of fencing tokens issued."""
         self.restarts = 0
-        self._view_changed = asyncio.Event()
         self._retired = asyncio.Event()
         self._deactivating: set[Cell] = set()
         self._retirements: dict[Cell, asyncio.Event] = {}
         self.lingering = Lingering(self)
         self._idle_sweep = IdleSweep(self)
-        self._background: dict[asyncio.Task[None], None] = {}
         self._is_drained = False
         self.spawned_while_fencing: list[Cell] | None = None
         """The actors that were spawned since `fence_activations` began; None at other times."""
-        self.ended: str | None = None
-        """The reason why the node has ended; None until then."""
 
     # ---- the view --------------------------------------------------------------------------------
 
     def ref_to(self, cell: Cell) -> ActorRef:
         """Return the ref of an activation of this node."""
         return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.spawn_state is None else self.node_id)
-
-    def view_installed(self) -> None:
-        """Wake the callers of `wait_for_view`."""
-        changed, self._view_changed = self._view_changed, asyncio.Event()
-        changed.set()
 
     def release_moved(self) -> None:
         """Retire the keyed actors that the current view assigns to other nodes, except those that linger.
@@ -286,66 +266,20 @@ class Host:
         first = remembered[place] = Remembered(remembered, place, arguments, sink, number, self.codec.copy)
         return (message, args, kwargs, first, number, deadline, callers, trace)
 
-    async def wait_for_view(self, seconds: float) -> None:
-        """Wait for the next view, for at most `seconds`.
-
-        Raises:
-            NodeStopped: If the node has ended. This terminates retry loops.
-        """
-        changed = self._view_changed
-        if self.ended is None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await changed.wait()
-        if self.ended is not None:
-            raise NodeStopped(self.ended, certainty=NOT_SENT, node=self.node_id)
-
     async def hosted(self, kind: Kind) -> None:
         """Wait until a member hosts a newly imported class, or none is going to; see `Kinds.is_coming`."""
         end = monotonic() + self.router.ask_timeout
         while self.kinds.is_coming(kind) and (left := end - monotonic()) > 0:
             await self.wait_for_view(left)
 
-    def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a background task that is cancelled when the node stops."""
-        task = self.loop.create_task(work, context=contextvars.Context())
-        self._background[task] = None
-        task.add_done_callback(self._background_over)
-        return task
-
-    def run_in_slices(self, job: Job) -> None:
-        """Run a job in the background; see `Scheduler.run`. A node that has ended runs only the first slice."""
-        if self.ended is None:
-            self._scheduler.run(job)
-        else:
-            run_slice(job)
-
-    def work_queue(self) -> Scheduler:
-        """Return a scheduler for jobs that must run in order, and whose errors do not stop the node."""
-        return Scheduler(self.background, self._report_job, in_order=True)
-
-    def _job_failed(self, error: Exception) -> None:
-        (self.on_failure or self._report_job)(error)
-
-    def _report_job(self, error: Exception) -> None:
-        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
-
     def owns(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task is one of this node's runners or background tasks."""
         return task in self.runners.tasks or task in self._background
 
-    def _background_over(self, task: asyncio.Task[None]) -> None:
-        self._background.pop(task, None)
-        if self.ended is None or task.cancelled():
-            return
-        error = task.exception()
-        if error is not None and not isinstance(error, NodeStopped):
-            self.loop.call_exception_handler({"message": "a task of a node failed", "exception": error, "task": task})
-
     def cancel(self, kind: Kind, key: Any, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call that is here; return whether it was found."""
         cell = kind.cells.get(key)
-        return cell is not None and cancel_call(cell, sink, number, expired)
+        return cell is not None and cell.cancel_call(sink, number, expired)
 
     def pull(self, sink: Sink, number: int, count: int) -> None:
         """Give a stream's handler room for more items."""
@@ -357,7 +291,7 @@ class Host:
         """Cancel a stream whose reader has already been notified of its end."""
         outflow = self.outflows.get(sink, {}).get(number)
         if outflow is not None:
-            cancel_call(outflow.cell, sink, number, expired=False)
+            outflow.cell.cancel_call(sink, number, expired=False)
 
     def break_stream(self, sink: Sink, number: int) -> None:
         """Make a stream fail instead of continuing, because one of its items was dropped."""
@@ -682,22 +616,12 @@ class Host:
             **self.ownership.stats(),
         }
 
-    def end(self, why: str) -> None:
-        """Mark the node as ended, which makes `wait_for_view` raise."""
-        self.ended = why
-        self._view_changed.set()
-
     async def stop_background(self) -> None:
-        """End the host's own tasks."""
+        """End the node's own tasks, and the runners."""
         await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
-        tasks = [task for task in self._background if task is not asyncio.current_task()]
-        if self._idle_sweep.task is not None:
-            tasks.append(self._idle_sweep.task)
         self.runners.close()
-        tasks.extend(task for task in self.runners.tasks if task is not asyncio.current_task())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        sweep = self._idle_sweep.task
+        await self._cancel_tasks([*([] if sweep is None else [sweep]), *self.runners.tasks])
         self.runners.handler_tasks.close()
 
     # ---- for cells ---------------------------------------------------------------------------------

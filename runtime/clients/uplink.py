@@ -29,18 +29,15 @@ from ...actors.messages import Message
 from ...actors.ref import display
 from ...discovery.address import split_address
 from ...discovery.sources.source import Announcement, Source
-from ...discovery.transport.preamble import preamble
-from ...discovery.transport.sockets import fail_fast
 from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
-from ...security.tunnel import Tunnel
 from ..activation.carry import MARK
 from ..links.calls import Call, Parcel, cannot_travel, unencodable
 from ..links.link import Link
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
-from ..transport.frames import framed
+from ..transport.dial import dial
 from .call_frame import without_carried
 
 if TYPE_CHECKING:
@@ -351,19 +348,11 @@ class Uplink:
 
     async def _attempt(self, address: str) -> None:
         """Connect to one node and complete the handshake."""
-        loop = asyncio.get_running_loop()
-        host, port = split_address(address)
-        answer: asyncio.Future[None] = loop.create_future()
-        identity: Identity | None = None
+        shown = self.credentials.credential().leaf.certificate
 
-        def opened(connection: Connection) -> None:
-            nonlocal identity
+        def introduce(connection: Connection) -> dict[str, Any]:
             assert connection.transport is not None
-            try:
-                connection.identity = identity = self._node_identity(connection.transport.get_extra_info("ssl_object"))
-            except HandshakeRefused as error:
-                refuse(connection, error)
-                return
+            connection.identity = self._node_identity(connection.transport.get_extra_info("ssl_object"))
             hello: dict[str, object] = {
                 "protocol": list(wire.PROTOCOL),
                 "cluster": self.credentials.cluster,
@@ -372,62 +361,28 @@ class Uplink:
             }
             if tokens := [link.renewal_token for link in self._dismissed if link.renewal_token]:
                 hello["renews"] = tokens[:_MAX_RENEWAL_TOKENS]
-            connection.transport.write(framed(hello))
+            return hello
 
-        def refuse(connection: Connection, error: Exception) -> None:
-            if not answer.done():
-                answer.set_exception(error)
-            connection.close()
-
-        def greet(connection: Connection, hello: dict[str, Any]) -> None:
-            try:
-                node, limit, room = _checked(hello, identity)
-            except HandshakeRefused as error:
-                refuse(connection, error)
-                return
-            if answer.done():
-                connection.close()
-                return
-            self.node = node
-            self.gateway.peer = node
-            self.gateway.address, self.gateway.shown = address, shown
-            self.gateway.renewal_token = str(hello.get("pledge", ""))
-            self.gateway.takes_carried = hello.get("carry") is True
-            connection.room = room
-            has_receipts = hello.get("receipts") is True
-            self.gateway.up(connection, self.gateway.codec, min(limit, self._max_message), has_receipts=has_receipts)
-            self.log.debug("connected", node=node, address=address)
+        def attach(connection: Connection, hello: dict[str, Any]) -> None:
+            link, identity = self.gateway, connection.identity
+            self.node, limit, connection.room = _checked(hello, identity)
+            link.peer, link.address, link.shown = self.node, address, shown
+            link.renewal_token, link.takes_carried = str(hello.get("pledge", "")), hello.get("carry") is True
+            link.up(connection, link.codec, min(limit, self._max_message), has_receipts=hello.get("receipts") is True)
+            self.log.debug("connected", node=self.node, address=address)
             assert identity is not None, "a connected node has presented a certificate"
-            link, left = self.gateway, max(identity.until - unix_time(), 0.0)
-            loop.call_later(min(left, DAY), self._reverify, link, connection)
-            answer.set_result(None)
+            link.loop.call_later(min(max(identity.until - unix_time(), 0.0), DAY), self._reverify, link, connection)
 
         def closed(connection: Connection, why: str) -> None:
             if isinstance(connection.link, GatewayLink):
                 self._lost(connection.link, connection, why)
-            elif not answer.done():
-                kind = HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable
-                error = kind(why)
-                error.__cause__ = connection.error
-                answer.set_exception(error)
 
-        connection = self._make_connection(opened, greet, closed)
-        shown = self.credentials.credential().leaf.certificate
-        protocol = Tunnel(self.credentials.dialling(), connection, prologue=preamble(CLIENTS))
-        raw: asyncio.Transport | None = None
+        tls, make = self.credentials.dialling(), self._make_connection
         try:
             async with asyncio.timeout(HANDSHAKE):
-                raw, _ = await loop.create_connection(lambda: protocol, host, port)
-                fail_fast(raw.get_extra_info("socket"))  # `Liveness` relaxes this where a busy peer can be recognised
-                await answer
+                await dial(address, CLIENTS, tls, make, introduce=introduce, attach=attach, closed=closed)
         except TimeoutError:
             raise Unreachable(f"the node has not answered within {HANDSHAKE} s", certainty=NOT_SENT) from None
-        finally:
-            if connection.link is None and raw is not None:
-                raw.close()
-            answer.cancel()  # if connecting was interrupted, nobody would retrieve a later error
-            if not answer.cancelled():
-                answer.exception()
 
     def _node_identity(self, tls: ssl.SSLObject) -> Identity:
         """Return the identity in the node's certificate.

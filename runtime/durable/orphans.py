@@ -21,7 +21,7 @@ from ..stores import Store, with_listing
 from .row_names import actor_of_row
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
 
 SCAN_PAGES, PAGE = 200, 250
 """The search for former names reads at most this many pages of row names, once per node."""
@@ -30,7 +30,7 @@ SCAN_PAGES, PAGE = 200, 250
 class Orphans:
     """Logs each orphaned class of a store once."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Background) -> None:
         """Start without having read the store."""
         self._host = host
         self._examples: dict[str, Any] | None = None

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +25,6 @@ from ringcast.logger import get_logger
 
 from ...actors.naming import main_module_name
 from ...discovery.member import View
-from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import fail_fast
 from ...security.audit import audit_refusal
 from ...security.channels import LINKS
@@ -36,6 +34,7 @@ from ...security.tunnel import Tunnel
 from ..codec import record_lists
 from ..codec.codec import Codec
 from ..transport.connection import Connection
+from ..transport.dial import dial
 from ..transport.frames import BYE, framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
@@ -45,7 +44,7 @@ from .link import Link
 
 if TYPE_CHECKING:
     from ...security.trust import Trust
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..config import NodeConfig
     from .interfaces import Incoming, Router
 
@@ -65,7 +64,7 @@ class Peers:
         codec: Codec,
         plain_codec: Codec,
         router: Router,
-        host: Host,
+        host: Background,
         incoming: Incoming,
     ) -> None:
         """Start with no links. The node's address and incarnation are set from the view."""
@@ -248,9 +247,9 @@ class Peers:
             del self.links[link.peer]
 
     def _drop(self, node_id: str, *, has_left: bool = False) -> None:
-        dial = self._dials.pop(node_id, None)
-        if dial is not None:
-            dial.cancel()
+        attempt = self._dials.pop(node_id, None)
+        if attempt is not None:
+            attempt.cancel()
         link = self.links.pop(node_id, None)
         if link is None:
             return
@@ -322,69 +321,33 @@ class Peers:
         member = self._kinds.members.get(link.peer)
         if member is None:
             raise Unreachable(f"node {link.peer} is not a member of the current view")
-        hostname, _, port = member.address.rpartition(":")
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[None] = loop.create_future()
         # Number the dial before it starts. If it is abandoned for an incoming connection, its hello may still be sent,
         # and the peer must recognise it as stale. Numbers start at the incarnation, so they keep growing when the node
         # restarts under the same id.
         self._last_dial = max(self._last_dial, self.incarnation) + 1
         number = self._last_dial
 
-        def opened(connection: Connection) -> None:
-            try:
-                self.handshake.identify(connection, link.peer)
-            except HandshakeRefused as error:
-                refuse(connection, error)
-                return
-            assert connection.transport is not None
-            prologue = b"" if self.trust.is_encrypted else preamble(LINKS)
-            hello = self._hello(link.peer, connection.identity) | {"dials": number}
-            connection.transport.write(prologue + framed(hello | {"pledge": self._renewals.create_token(connection)}))
+        def introduce(connection: Connection) -> dict[str, Any]:
+            self.handshake.identify(connection, link.peer)
+            hello = self._hello(link.peer, connection.identity)
+            return hello | {"dials": number, "pledge": self._renewals.create_token(connection)}
 
-        def refuse(connection: Connection, error: Exception) -> None:
-            if not answer.done():
-                answer.set_exception(error)
-            connection.close()
-
-        def greet(connection: Connection, hello: dict[str, Any]) -> None:
-            try:
-                if hello.get("busy"):
-                    raise Unreachable(f"node {link.peer} is dialling this node itself")
-                self.handshake.check(hello, link.peer, connection.identity)
-            except (HandshakeRefused, Unreachable) as error:
-                refuse(connection, error)
-                return
+        def attach(connection: Connection, hello: dict[str, Any]) -> None:
+            if hello.get("busy"):
+                raise Unreachable(f"node {link.peer} is dialling this node itself")
+            self.handshake.check(hello, link.peer, connection.identity)
             link.stale_dials = int_field(hello, "dials")
             self._up(link, connection, hello)
-            if not answer.done():
-                answer.set_result(None)
 
         def closed(connection: Connection, why: str) -> None:
-            if connection.link is None:
-                if has_expired(connection.error):
-                    self._mark_expired(link.peer)
-                if not answer.done():
-                    kind = HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable
-                    answer.set_exception(kind(f"no handshake with node {link.peer} at {member.address}: {why}"))
-            else:
+            if connection.link is not None:
                 link.down(connection, why)
+            elif has_expired(connection.error):
+                self._mark_expired(link.peer)
 
-        connection = self._connection(opened, greet, closed)
-        context = self.trust.dialling(LINKS)
-        protocol = connection if context is None else Tunnel(context, connection, prologue=preamble(LINKS))
-        raw: asyncio.Transport | None = None
-        try:
-            async with asyncio.timeout(self.config.handshake_timeout):
-                raw, _ = await loop.create_connection(lambda: protocol, hostname.strip("[]"), int(port))
-                if (sock := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed
-                    fail_fast(sock)
-                await answer
-        finally:
-            if connection.link is None and raw is not None:
-                raw.close()
-            if not answer.cancel() and not answer.cancelled():  # avoids "exception was never retrieved"
-                answer.exception()
+        tls, make = self.trust.dialling(LINKS), self._connection
+        async with asyncio.timeout(self.config.handshake_timeout):
+            await dial(member.address, LINKS, tls, make, introduce=introduce, attach=attach, closed=closed)
 
     # ---- accepting -----------------------------------------------------------------------------
 
@@ -443,7 +406,7 @@ class Peers:
         self._greeting.discard(connection)
         peer = str(hello["node"])
         link = self.link(peer)
-        dial = self._dials.get(peer)
+        attempt = self._dials.get(peer)
         dialling = link in self._attempted and not link.is_up
         if (dialling and self.node_id < peer) or int_field(hello, "dials") <= link.stale_dials:
             connection.transport.write(framed({"refused": "busy", "busy": True}))
@@ -452,9 +415,9 @@ class Peers:
         answer = self._hello(peer, connection.identity) | {"pledge": self._renewals.create_token(connection)}
         connection.transport.write(framed(answer))
         link.stale_dials = int_field(hello, "dials")
-        if dial is not None:
+        if attempt is not None:
             del self._dials[peer]
-            dial.cancel()
+            attempt.cancel()
         self._up(link, connection, hello)
 
     def _ended(self, connection: Connection, why: str) -> None:
@@ -516,8 +479,8 @@ class Peers:
                 self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could forward the message")
             link.backlog.clear()
         self._stopped = True
-        for dial in list(self._dials.values()):
-            dial.cancel()
+        for dialling in list(self._dials.values()):
+            dialling.cancel()
         links = (*self.links.values(), *self._lingering)
         open_connections = [link.connection for link in links if link.connection is not None]
         for link in self.links.values():

@@ -21,7 +21,6 @@ from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 from ...security.identity import NODE, Identity
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
-from ..activation.outcomes import cancel_call
 from .link import Link
 from .sealed_calls import SealedReplies
 
@@ -132,6 +131,6 @@ def withdraw(cell: Cell, asker: Sink, number: int) -> None:
             sink.dismiss(asker, number)
             if not sink.waiting() and any(envelope is one for one in cell.queue or ()):
                 sink.forget()
-                cancel_call(cell, sink, first_number, expired=False)
+                cell.cancel_call(sink, first_number, expired=False)
             return
-    cancel_call(cell, asker, number, expired=False)
+    cell.cancel_call(asker, number, expired=False)

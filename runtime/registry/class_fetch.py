@@ -12,14 +12,14 @@ from ringcast.errors import (
 from .rows import Row
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
 
 
 class ClassFetcher:
     """Requests missing by-value classes from other members, and serves this node's classes to them."""
 
-    def __init__(self, host: Host, system: NodeCalls) -> None:
+    def __init__(self, host: Background, system: NodeCalls) -> None:
         """Install the request handler."""
         self._host = host
         self._system = system

@@ -19,7 +19,7 @@ from .leader import Leader
 from .rows import Row
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
 
 
@@ -28,7 +28,7 @@ class HostChoice:
 
     def __init__(
         self,
-        host: Host,
+        host: Background,
         system: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],

@@ -19,7 +19,7 @@ from ..links.link import Link
 from ..routing.deadlines import NO_NODE
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..activation.kinds import Kind
     from ..links.route import Route
     from ..routing.router import Router
@@ -35,7 +35,7 @@ HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
 class Locator:
     """Looks up spawned actors for the messages of one node."""
 
-    def __init__(self, host: Host, router: Router, registry: Registry) -> None:
+    def __init__(self, host: Background, router: Router, registry: Registry) -> None:
         """Start with no held messages."""
         self._host = host
         self._router = router

@@ -24,7 +24,7 @@ from .serving import Server, WireReply
 from .starting import RETRY
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
 
 MOVED_DELAY = 0.02
@@ -43,7 +43,7 @@ Request = tuple[str, RowId, list[Any], asyncio.Future[list[Any]]]
 class Requests:
     """The pending registry requests of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, replicas: Replicas, server: Server) -> None:
+    def __init__(self, host: Background, system: NodeCalls, replicas: Replicas, server: Server) -> None:
         """Install the handler for early replies. `server` takes the requests for rows that this node leads."""
         self._host = host
         self._system = system

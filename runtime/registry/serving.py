@@ -23,7 +23,7 @@ from .leader import Leader
 from .rows import RowId, notes_from_wire, row_from_wire, rows_from_wire
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
 
 REQUEST_TIMEOUT = 10.0
@@ -51,7 +51,7 @@ class Server:
 
     def __init__(
         self,
-        host: Host,
+        host: Background,
         system: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],

@@ -19,7 +19,7 @@ from ..activation.envelope import Envelope
 from ..activation.mailbox import charge, uncharge
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..activation.kinds import Kind
     from ..links.link import Link
 
@@ -48,7 +48,7 @@ class EarlyMessage(NamedTuple):
 class EarlyMessages:
     """The messages that wait on one node for a view, oldest first."""
 
-    def __init__(self, host: Host, place: Callable[[EarlyMessage], None]) -> None:
+    def __init__(self, host: Background, place: Callable[[EarlyMessage], None]) -> None:
         """Start empty. `place` gets each message when its view has come or its time is up."""
         self._host, self._place = host, place
         self._held: deque[tuple[float, EarlyMessage]] = deque()

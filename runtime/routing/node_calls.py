@@ -18,7 +18,7 @@ from ..links.calls import Call, Parcel
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..links.peers import Peers
     from .router import Router
 
@@ -36,7 +36,7 @@ _MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
 class NodeCalls:
     """Calls between nodes."""
 
-    def __init__(self, node_id: str, router: Router, host: Host, timeout: float) -> None:
+    def __init__(self, node_id: str, router: Router, host: Background, timeout: float) -> None:
         """Start with no verbs. `peers` must be set before use."""
         self.verbs: dict[str, Verb] = {}
         self.peers: Peers

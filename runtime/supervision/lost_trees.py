@@ -21,7 +21,7 @@ from .spawn_state import spawn_state_of
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..registry.registry import Registry
     from ..registry.rows import Row
 
@@ -32,7 +32,7 @@ FIRST_RETRY, LAST_RETRY = 0.5, 30.0
 class LostTrees:
     """Brings back the trees that one node knew when it was fenced."""
 
-    def __init__(self, host: Host, registry: Registry) -> None:
+    def __init__(self, host: Background, registry: Registry) -> None:
         """Have the registry report each fence."""
         self._host = host
         self._registry = registry

@@ -14,14 +14,14 @@ from ..registry.rows import Row, RowId
 from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..registry.registry import Registry
 
 
 class RowNotes:
     """Writes the notes of one node's actors to the registry."""
 
-    def __init__(self, host: Host, registry: Registry) -> None:
+    def __init__(self, host: Background, registry: Registry) -> None:
         """Start with no writes in flight."""
         self._host = host
         self._registry = registry

@@ -29,7 +29,7 @@ from ..flow.slices import CHECK, TASK, Job, consume
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
@@ -91,7 +91,7 @@ def record_from_wire(parts: list[Any]) -> WatchRecord:
 class WatchHandover:
     """The watch records that one node has created, and those that it stores as a backup."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
+    def __init__(self, host: Background, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle

@@ -20,7 +20,7 @@ from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
@@ -33,7 +33,7 @@ POLL_TIMEOUT = 2.0
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
+    def __init__(self, host: Background, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle

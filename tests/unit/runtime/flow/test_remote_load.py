@@ -12,7 +12,6 @@ import pytest
 from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, handler, submit, tell, using
 from ringcast.errors import CallError
 from ringcast.runtime.activation.cell import Cell
-from ringcast.runtime.activation.outcomes import shed
 from ringcast.runtime.activation.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, Runners
 from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load
@@ -396,9 +395,9 @@ async def test_a_queue_that_is_too_long_loses_what_has_least_time_left() -> None
         cell, calls = await queued(place, place.node.ref(Busy, "b"), deadlines)
         assert cell.queue is not None
         now = cell.queue[-1][5] - 3.0  # the last message has three seconds, the first none
-        shed(cell, now - 5 * LOOK, 0.0)
+        cell._shed(now - 5 * LOOK, 0.0)
         assert len(cell.queue) == 31, "nothing is known yet of how quick it is"
-        shed(cell, now, 0.0)  # no turn has begun since
+        cell._shed(now, 0.0)  # no turn has begun since
         dropped = 31 - len(cell.queue)
         assert dropped == pytest.approx(NEAR * 30, abs=1)
         for call in calls[:dropped]:
@@ -418,9 +417,9 @@ async def test_a_queue_that_moves_loses_nothing() -> None:
         cell, calls = await queued(place, place.node.ref(Busy, "b"), deadlines)
         assert cell.queue is not None
         now = cell.queue[-1][5] - 3.0
-        shed(cell, now - 2 * LOOK, 0.0)
+        cell._shed(now - 2 * LOOK, 0.0)
         cell.number += 1000
-        shed(cell, now, 0.0)
+        cell._shed(now, 0.0)
         assert len(cell.queue) == 31
         for call in calls:
             call.cancel()
@@ -432,11 +431,11 @@ async def test_a_queue_that_has_time_again_is_not_watched_any_more() -> None:
         cell, calls = await queued(place, place.node.ref(Busy, "b"), [20.0, 30.0])
         assert cell.queue is not None
         start = cell.queue[-1][5] - 30.0
-        shed(cell, start, 0.0)
+        cell._shed(start, 0.0)
         assert cell.backlog is None, "the first has two thirds of what the last has"
-        shed(cell, start + 19.0, 0.0)
+        cell._shed(start + 19.0, 0.0)
         assert cell.backlog is not None
-        shed(cell, start + 6.0, 0.0)
+        cell._shed(start + 6.0, 0.0)
         assert cell.backlog is None
         for call in calls:
             call.cancel()

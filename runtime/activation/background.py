@@ -1,0 +1,107 @@
+"""`Background`: what the parts of a node need that have nothing to do with activations.
+
+That is its event loop, log, codec and view, its own tasks, and work in slices. `Host` adds the activations.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, NodeStopped
+from ringcast.logger import get_logger
+
+from ..flow.scheduler import Scheduler
+from ..flow.slices import Job, run_slice
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
+    from .kinds import Kinds
+
+
+class Background:
+    """The services of one node or client."""
+
+    def __init__(self, node_id: str, kinds: Kinds, codec: Codec) -> None:
+        """Create the services. `loop` is set when the node starts."""
+        self.node_id = node_id
+        self.loop: asyncio.AbstractEventLoop
+        self.codec = codec
+        self.view_number = 0
+        self.is_leaving = False
+        """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
+        self.kinds = kinds
+        self.on_failure: Callable[[BaseException], None] | None = None
+        """Stops the node after an internal error in work that runs in slices."""
+        self._scheduler = Scheduler(self.background, self._job_failed)
+        self.log = get_logger("ringcast").bind(node=node_id)
+        self._view_changed = asyncio.Event()
+        self._background: dict[asyncio.Task[None], None] = {}
+        self.ended: str | None = None
+        """The reason why the node has ended; None until then."""
+
+    def view_installed(self) -> None:
+        """Wake the callers of `wait_for_view`."""
+        changed, self._view_changed = self._view_changed, asyncio.Event()
+        changed.set()
+
+    async def wait_for_view(self, seconds: float) -> None:
+        """Wait for the next view, for at most `seconds`.
+
+        Raises:
+            NodeStopped: If the node has ended. This terminates retry loops.
+        """
+        changed = self._view_changed
+        if self.ended is None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await changed.wait()
+        if self.ended is not None:
+            raise NodeStopped(self.ended, certainty=NOT_SENT, node=self.node_id)
+
+    def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a background task that is cancelled when the node stops."""
+        task = self.loop.create_task(work, context=contextvars.Context())
+        self._background[task] = None
+        task.add_done_callback(self._background_over)
+        return task
+
+    def run_in_slices(self, job: Job) -> None:
+        """Run a job in the background; see `Scheduler.run`. A node that has ended runs only the first slice."""
+        if self.ended is None:
+            self._scheduler.run(job)
+        else:
+            run_slice(job)
+
+    def work_queue(self) -> Scheduler:
+        """Return a scheduler for jobs that must run in order, and whose errors do not stop the node."""
+        return Scheduler(self.background, self._report_job, in_order=True)
+
+    def _job_failed(self, error: Exception) -> None:
+        (self.on_failure or self._report_job)(error)
+
+    def _report_job(self, error: Exception) -> None:
+        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
+
+    def _background_over(self, task: asyncio.Task[None]) -> None:
+        self._background.pop(task, None)
+        if self.ended is None or task.cancelled():
+            return
+        error = task.exception()
+        if error is not None and not isinstance(error, NodeStopped):
+            self.loop.call_exception_handler({"message": "a task of a node failed", "exception": error, "task": task})
+
+    def end(self, why: str) -> None:
+        """Mark the node as ended, which makes `wait_for_view` raise."""
+        self.ended = why
+        self._view_changed.set()
+
+    async def _cancel_tasks(self, others: Iterable[asyncio.Task[Any]]) -> None:
+        """Cancel and await the background tasks and `others`, except the running task."""
+        tasks = [task for task in (*self._background, *others) if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,88 @@
+"""`dial`: the dialling side of a connection's handshake, for nodes and clients alike."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+from ringcast.errors import HandshakeRefused, Unreachable
+
+from ...discovery.address import split_address
+from ...discovery.transport.preamble import preamble
+from ...discovery.transport.sockets import fail_fast
+from ...security.tunnel import Tunnel
+from .connection import Connection
+from .frames import framed
+
+
+async def dial(
+    address: str,
+    channel: bytes,
+    tls: ssl.SSLContext | None,
+    make: Callable[..., Connection],
+    *,
+    introduce: Callable[[Connection], dict[str, Any]],
+    attach: Callable[[Connection, dict[str, Any]], None],
+    closed: Callable[[Connection, str], None],
+) -> None:
+    """Connect to a node and exchange hellos. The caller limits the time.
+
+    Args:
+        address: The node's ``host:port``.
+        channel: Selects the service on the node's port.
+        tls: The context to dial with; None for a plain connection.
+        make: Creates the connection from its three callbacks: opened, hello received, closed.
+        introduce: Checks the peer's certificate, and returns this side's hello.
+        attach: Checks the peer's hello, and gives the connection to its link.
+        closed: Called with the reason when the connection ends, also during the handshake.
+
+    Raises:
+        HandshakeRefused: If TLS fails, or `introduce` or `attach` raise it.
+        Unreachable: If the connection ends during the handshake, or `attach` raises it.
+        OSError: If the address cannot be reached.
+    """
+    loop = asyncio.get_running_loop()
+    answer: asyncio.Future[None] = loop.create_future()
+
+    def refuse(connection: Connection, error: Exception) -> None:
+        if not answer.done():
+            answer.set_exception(error)
+        connection.close()
+
+    def on_opened(connection: Connection) -> None:
+        assert connection.transport is not None
+        try:
+            connection.transport.write((b"" if tls else preamble(channel)) + framed(introduce(connection)))
+        except HandshakeRefused as error:
+            refuse(connection, error)
+
+    def on_hello(connection: Connection, hello: dict[str, Any]) -> None:
+        try:
+            attach(connection, hello)
+        except (HandshakeRefused, Unreachable) as error:
+            refuse(connection, error)
+        if not answer.done():
+            answer.set_result(None)
+
+    def on_closed(connection: Connection, why: str) -> None:
+        if connection.link is None and not answer.done():
+            error = (HandshakeRefused if isinstance(connection.error, ssl.SSLError) else Unreachable)(why)
+            error.__cause__ = connection.error
+            answer.set_exception(error)
+        closed(connection, why)
+
+    connection = make(on_opened, on_hello, on_closed)
+    protocol = connection if tls is None else Tunnel(tls, connection, prologue=preamble(channel))
+    raw: asyncio.Transport | None = None
+    try:
+        raw, _ = await loop.create_connection(lambda: protocol, *split_address(address))
+        if (sock := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed
+            fail_fast(sock)  # `Liveness` relaxes this where a busy peer can be recognised
+        await answer
+    finally:
+        if connection.link is None and raw is not None:
+            raw.close()
+        if not answer.cancel() and not answer.cancelled():  # avoids "exception was never retrieved"
+            answer.exception()
