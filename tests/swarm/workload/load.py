@@ -43,8 +43,8 @@ STANDING: list[tuple[str, Activity]] = [
 
 OF_CLIENTS = (calls.few, calls.burst)
 
-AFTER_LEAVE = 1.5
-"""Seconds for which a process goes on after its node has left."""
+AFTER_LEAVE = 0.3
+"""Seconds for which a process goes on after its node has left. With a blocked loop it still ends within 2 s."""
 
 
 class Load:

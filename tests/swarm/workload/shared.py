@@ -80,10 +80,14 @@ async def publish(node: Node, rng: Random) -> None:
 async def subscribe(node: Node, rng: Random) -> None:
     """Share one cursor with all other nodes, until the node leaves."""
     async with contextlib.AsyncExitStack() as stack:
-        try:
-            inbox = await stack.enter_async_context(news(node).subscribe(cursor="all"))
-        except ERRORS:
-            return
+        while True:
+            try:
+                inbox = await stack.enter_async_context(news(node).subscribe(cursor="all"))
+                break
+            except NodeStopped:
+                return
+            except ERRORS:
+                await asyncio.sleep(0.1)
         async for id in inbox:
             record.publications[id].received.append((record.now, record.here()))
             record.worked()
