@@ -13,7 +13,7 @@ from .interfaces import Store
 from .memory import MemoryStore
 from .url import Url
 
-__all__ = ["TAKES", "store_at"]
+__all__ = ["TAKES", "redis_url", "store_at"]
 
 TAKES = "memory:, sqlite:///path, postgresql://user@host/database or redis://host:6379/0"
 """The accepted forms of ``store=``, for error messages."""
@@ -97,7 +97,7 @@ def store_at(address: str) -> Store:
         extra, cls = _EXTRAS[scheme]
         address = address.strip()  # an address read from a file may end in a newline
         if extra == "redis":
-            address = _of_redis(address)
+            address = redis_url(address)
         try:
             module = import_module(f".{extra}", __package__)
         except ModuleNotFoundError as error:
@@ -120,7 +120,7 @@ def _redacted(address: str) -> str:
     return f"{scheme[0]}…" if scheme else "…"
 
 
-def _of_redis(address: str) -> str:
+def redis_url(address: str) -> str:
     """Validate a Redis address and return it percent-encoded for the driver."""
     url = Url(address)
     if url.scheme == "unix":

@@ -42,6 +42,7 @@ from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.values import dataclass
 
 __all__ = [
+    "UNFINISHED",
     "Claim",
     "Claimed",
     "ItemStore",
@@ -54,6 +55,7 @@ __all__ = [
     "Write",
     "Written",
     "replaced_error",
+    "require_finished",
     "rolled_back_error",
     "settle",
     "with_items",
@@ -158,6 +160,21 @@ class Written:
 
 COMMITTED = Written(Outcome.COMMITTED)
 FENCED = Written(Outcome.FENCED)
+
+
+UNFINISHED = "unfinished-"
+"""The prefix of a store's id while data is being copied into the store; see `transfer`."""
+
+
+def require_finished(name: str, store_id: str) -> str:
+    """Return a store's id, or raise `StoreError` if the store holds only part of a copy."""
+    if store_id.startswith(UNFINISHED):
+        raise StoreError(
+            f"{name} holds an unfinished copy: `ringcast store copy` or `ringcast store restore` is still running, or "
+            "was interrupted. Wait for that command, or run it again",
+            certainty=NOT_SENT,
+        )
+    return store_id
 
 
 def replaced_error(name: str, found: str, opened: str) -> StoreError:

@@ -47,6 +47,7 @@ from .interfaces import (
     Write,
     Written,
     replaced_error,
+    require_finished,
     rolled_back_error,
 )
 from .postgresql_address import PostgreSQLAddress
@@ -128,7 +129,7 @@ class PostgreSQLStore:
 
                 async def ready(connection: Any) -> tuple[str, list[str]]:
                     store_id, self.is_new = await prepare(connection, self.name)
-                    return store_id, await durability_warnings(connection)
+                    return require_finished(self.name, store_id), await durability_warnings(connection)
 
                 try:
                     self._id, found = await self._repeatable(ready, connections)

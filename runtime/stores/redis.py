@@ -50,6 +50,7 @@ from .interfaces import (
     Write,
     Written,
     replaced_error,
+    require_finished,
     rolled_back_error,
 )
 from .redis_server import SETTINGS, advice, describe_risks, is_read_only, parse_info, unsafe_settings, why_unusable
@@ -138,7 +139,7 @@ class RedisStore:
             raise StoreError(f"{self.name} {why}", certainty=NOT_SENT)
         self.is_new = bool(await self._repeatable("SET", scripts.ID, uuid.uuid4().hex, "NX"))
         found: bytes = await self._repeatable("GET", scripts.ID)
-        self._id = found.decode()
+        self._id = require_finished(self.name, found.decode())
         try:
             await self._try_operations()
         except BaseException:

@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from .interfaces import Claim, Claimed, Told, Write, Written, settle
+from .interfaces import Claim, Claimed, Told, Write, Written, require_finished, settle
 from .sqlite_file import CHECKPOINT, SQLiteFile
 from .sqlite_jobs import (
     PRUNE_SLICE,
@@ -98,7 +98,12 @@ class SQLiteStore:
             except StoreError:
                 self._thread = None
                 raise
-        return await self._do(store_id)
+        found = await self._do(store_id)
+        try:
+            return require_finished(self.name, found)
+        except StoreError:
+            await self.close()
+            raise
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
