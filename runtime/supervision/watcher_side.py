@@ -174,6 +174,9 @@ class WatcherSide:
         name, key, hint = *watch.target, watch.ref._node
         last, pauses = "", itertools.islice(delays(STALE_DELAY, STALE_DELAY_MAX), STALE_MAX)
         while number in self._watches and watch.reason is None:
+            if not self._registry.has_view:  # fenced: the target's node would drop the watch with this incarnation
+                await self._host.wait_for_view(RETRY_DELAY)
+                continue
             try:
                 where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
             except HasEnded:
@@ -202,7 +205,9 @@ class WatcherSide:
                 await self._host.wait_for_view(RETRY_DELAY)
                 continue
             member = self._host.kinds.members.get(where)
-            if reason is None and member is not None and member.identity == host:
+            if hint is None and self._owner(watch.target) not in (None, where):  # a review skips a watch in this state
+                watch.former_hosts += (where,)
+            elif reason is None and member is not None and member.identity == host:
                 if where != self._host.node_id and self._system.peers.is_limited(where):
                     self._host.background(self._poll(number, watch, member.identity))
                 return
@@ -414,8 +419,8 @@ class WatcherSide:
         assert watch.watcher is not None, "only the watches of actors move"
         return self._owner(watch.watcher) == self._host.node_id
 
-    def _owner(self, watcher: Target) -> str | None:
-        return self._host.kinds.owner_or_none(self._host.kinds.named(watcher[0]), watcher[1])
+    def _owner(self, actor: Target) -> str | None:
+        return self._host.kinds.owner_or_none(self._host.kinds.named(actor[0]), actor[1])
 
     async def may_watch(self, node: str) -> bool:
         """Return whether a watch can be handed to a member. A limited node may not watch.
@@ -434,9 +439,9 @@ class WatcherSide:
     async def _hand(self, number: int, watch: Watch) -> None:
         """Hand a watch to the watcher's owner, and retry until it is accepted or the watcher is local again."""
         assert watch.watcher is not None, "only the watches of actors move"
-        host = None if watch.host is None else [*watch.host]
-        parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
         while self._current(number) and not self._is_owned(watch):
+            host = None if watch.host is None else [*watch.host]  # the target may move while this is repeated
+            parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
             owner, reason = self._owner(watch.watcher), watch.reason
             try:
                 if (
@@ -475,6 +480,8 @@ class WatcherSide:
             since: The number of the view in which the watch began.
             reason: The reason why the target ended, if it has.
         """
+        if not self._registry.has_view:
+            return False  # this node has been fenced, and its view is that of its former incarnation
         watcher_id, target_id = (watcher[0], watcher[1]), (target[0], target[1])
         if since <= self._notified.get((watcher_id, target_id), -1):
             return True

@@ -156,6 +156,24 @@ async def test_a_join_does_not_report_a_living_actor_as_lost() -> None:
         assert not seen.told
 
 
+@simulated
+async def test_a_watch_follows_an_actor_that_moves_again_before_the_watch_has_caught_up() -> None:
+    async with cluster(3, hosts=HERE, data_dir="/data") as c:
+        job, watcher = c.ref(Job, key_on(c, Job, c.node(2))), c.ref(Watcher, key_on(c, Watcher, c.node(0)))
+        till = c.ref(Till, key_on(c, Till, c.node(2)))
+        await c.leave(2)
+        await watcher.follow(job)
+        await c.block(1, 3)  # it backs the watch up
+        await c.start(2)
+        await tell(till.wait, 6)  # the leave outlasts the block
+        await asyncio.sleep(0.5)
+        await c.leave(2)
+        await asyncio.sleep(2)
+        assert not seen.told
+        await c.node(0).stop(job)
+        await c.until(lambda: seen.told == ["stopped"], 5, "the watcher is told")
+
+
 class Till(Actor):
     def __init__(self) -> None:
         self._count = 0
@@ -165,6 +183,9 @@ class Till(Actor):
         if how == "fails":
             raise ValueError("bad input")
         await self.context.stop(self.context.me)
+
+    async def wait(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
 
     async def charge(self) -> int:
         self._count += 1
