@@ -97,11 +97,12 @@ class Mailbox:
 
     def accept_lent(self, envelope: Envelope, granter: Granter) -> None:
         """Queue a message from a throttled peer. Its credit is returned only when it leaves the mailbox."""
-        chain = envelope[6]
-        assert type(chain) is Weighed, "a peer's message is weighed when it is taken in"
+        shared = envelope[6]
+        assert type(shared) is Weighed, "a peer's message is weighed when it is taken in"
+        chain = shared.account.chain(shared, shared.weight)  # small messages share theirs
         chain.is_light = False
         chain.repay = partial(granter.grant, envelope[0], self.key, 1)
-        self.accept(envelope)
+        self.accept((*envelope[:6], chain, envelope[7]))
 
     def accept_local(
         self, envelope: Envelope, accepted: asyncio.Future[None] | None = None

@@ -240,6 +240,16 @@ async def test_a_sender_that_outruns_the_hold_keeps_to_the_reserve_once_it_arriv
     await asyncio.gather(*begun)
 
 
+@in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
+async def test_every_route_has_its_whole_credit_again_after_a_hold(place: Place) -> None:
+    begun, _ = await flooded(place, 8)
+    gates.let_go("gate")
+    await asyncio.gather(*begun)
+    for slow in (place.node.ref(Slow, n) for n in range(8)):
+        assert await asyncio.gather(*(slow.note(b"1") for _ in range(2 * WINDOW))) == [1] * 2 * WINDOW
+    assert account_of(place).light.is_light
+
+
 async def test_nothing_new_is_sent_during_a_hold_while_the_line_is_full() -> None:
     async with a_place(REMOTE) as place:
         link, idle = link_of(place.node, place.owner), place.node.ref(Slow, "idle")
