@@ -59,7 +59,9 @@ def reduce_sourceless(pickler: Any, value: Any) -> Any:
 
 
 def _is_importable(value: object) -> bool:
-    if not isinstance(value, (FunctionType, BuiltinFunctionType, type)) or is_script(value.__module__):
+    if not isinstance(value, BuiltinFunctionType) and (
+        not isinstance(value, (FunctionType, type)) or is_script(value.__module__)
+    ):
         return False
     return getattr(sys.modules.get(value.__module__), value.__name__, None) is value
 

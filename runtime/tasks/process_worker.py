@@ -7,6 +7,7 @@ import contextlib
 import mmap
 import os
 import pickle
+import re
 import signal
 import socket
 import sys
@@ -30,6 +31,8 @@ from .worker_main import (
     Setup,
     framed,
 )
+
+_BELOW_THE_TASK = re.compile(r"\n(?:.*tasks/worker_main\.py|Extension modules:)")
 
 
 class ProcessWorker:
@@ -201,5 +204,5 @@ class ProcessWorker:
             names = {-number: number.name for number in signal.Signals}
             killed = f"was killed by signal {-code} ({names.get(code, 'unnamed')})"
             crash = bytes(self._memory[POSITIONS_BYTES:]).rstrip(b"\0").decode(errors="replace")
-            traceback = crash.partition("\nExtension modules:")[0].replace("\n\n", "\n")
+            traceback = _BELOW_THE_TASK.split(crash)[0].replace("\n\n", "\n")
             self.forget(f"{killed}\n{traceback}".strip() if code < 0 else f"ended with exit code {code}")

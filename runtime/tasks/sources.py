@@ -74,11 +74,12 @@ def survey() -> Survey:
 
 def is_sourceless(name: object) -> bool:
     """Return whether a module was made in memory, so that no other process can import it."""
-    if type(name) is not str or (top := name.partition(".")[0]) in sys.stdlib_module_names or name not in sys.modules:
+    if type(name) is not str or not (module := _globals_of(sys.modules.get(name))) or module.get("__file__"):
         return False
-    module, package = _globals_of(sys.modules[name]), _globals_of(sys.modules.get(top))
-    is_located = module.get("__file__") or package.get("__file__") or "__path__" in module
-    return bool(module) and not is_located and top not in sys.builtin_module_names and top not in _NEVER_OWN
+    top = name.partition(".")[0]
+    if top in sys.stdlib_module_names or top in sys.builtin_module_names or top in _NEVER_OWN:
+        return False
+    return "__path__" not in module and not _globals_of(sys.modules.get(top)).get("__file__")
 
 
 def note_imports(code: CodeType) -> None:
