@@ -17,7 +17,7 @@ FOUND_BY = {
     "forgotten_keys": 48,
     "repeated_as_another": 9,
 }
-"""By planted mistake: a seed whose story finds it."""
+"""By planted mistake: a seed whose story has found it. Any change of timing may move that, so later ones are tried."""
 
 
 @pytest.mark.slow
@@ -41,6 +41,10 @@ def test_stories_of_durable_actors(seed: int, monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", PLANTED)
 def test_a_bug_is_found(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def tell_stories() -> None:
+        for seed in range(FOUND_BY[mistake], FOUND_BY[mistake] + 50):
+            Simulation(seed).run(durable)
+
     PLANTED[mistake](monkeypatch)
     with pytest.raises(AssertionError, match=r"Rows|Safes|Acknowledged"):
-        Simulation(FOUND_BY[mistake]).run(durable)
+        tell_stories()
