@@ -429,7 +429,7 @@ class DurableCell(Cell):
             transaction.before = self.snapshot()
         has_attributes = len(actor.__dict__) > 2 or bool(getattr(actor, "__slots__", ()))  # besides context and state
         most = NOTED_MAX if has_attributes else 1
-        if self._parts is None or self._parts.most < most:
+        if (self._parts is None or self._parts.most < most) and not self.kind.name.startswith(BUILT_IN):
             self._parts = StateParts(actor.state, most)
         return transaction
 
@@ -685,7 +685,9 @@ class DurableCell(Cell):
             self.reminders.roll_back(self.store)
             saved, _ = self._unpacked(payload, self._form.schema, actor)
             parts, self._parts = self._parts or StateParts(None, 1), None
-            if self.snapshot() != payload or parts.have_moved(actor.state):
+            if self.kind.name.startswith(BUILT_IN):
+                actor.state = saved  # by a new object the owner of a queue knows that its memory is outdated
+            elif self.snapshot() != payload or parts.have_moved(actor.state):
                 actor.state = parts.restored(saved, self.store.codec.pack)
                 self._warn_of_holder(parts.holder_of_replaced(vars(actor)))
             if payload == self.last_saved:

@@ -145,6 +145,16 @@ async def test_an_object_that_is_in_the_state_twice_is_rolled_back(node: Node) -
     assert await twice.whole() == {"a": [1], "b": [1]}
 
 
+async def test_a_rollback_makes_the_owner_of_a_queue_load_its_ledger_again(node: Node) -> None:
+    queue = node.queue("rolled back", int)
+    await queue.put(1)
+    cell: Any = node._parts.host.kinds.named("ringcast:Queue").cells["rolled back"]
+    ledger = cell.actor._ledger
+    cell.restore(cell.last_saved)
+    await queue.put(2)
+    assert cell.actor._ledger is not ledger
+
+
 class Writer(DurableActor[list[Any]], name="test.BackgroundWriter", idle_after=20.0):
     async def begin(self, how: str, item: object = "answer") -> None:
         self.state.append("question")
