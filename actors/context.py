@@ -241,8 +241,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         block ends and rolled back if it raises.
 
         Raises:
-            RuntimeError: If called inside a turn, or in a `read_only` handler. A task that its handler awaits gets this
-                error when the call's time is over.
+            RuntimeError: If called inside a turn, in a task that a turn awaits, or in a `read_only` handler.
             ActorStopped: If the activation has ended.
             StoreError: If the block's changes could not be saved.
         """

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
     from .cell import Cell
 
 
+FIRST_CHECK, NEXT_CHECKS = 0.1, 1.0
+"""Seconds after which a waiting block looks whether the turn ahead of it waits for it."""
+
+
 class _Undone(Exception):
     """Rolls back the turn of a block that has raised."""
 
@@ -37,6 +41,7 @@ class ExplicitTurn:
         self.peer = cell.host.node_id
         self.task = asyncio.current_task()
         self._outer: Turn | None = None
+        self._guard: asyncio.TimerHandle | None = None
         self._granted: asyncio.Future[int] = cell.host.loop.create_future()
         self._left: asyncio.Future[bool] = cell.host.loop.create_future()
         """Whether the block ended without an exception."""
@@ -51,19 +56,19 @@ class ExplicitTurn:
         name, trace = ("turn", None) if own is None else (own[2][0].name, own[2][TRACE])
         message = Message(cell.kind.name, name, self._stand_in, False, HandlerOptions(), False, cell.kind.is_durable)
         self.envelope: Envelope = (message, (), None, self, 0, math.inf, (), trace)
+        if cell.task is not None or (cell.side is not None and cell.side.blocking):
+            patience = cell.host.router.ask_timeout
+            limit = math.inf if own is None else min(own[2][DEADLINE], monotonic() + patience)
+            self._guard = cell.host.loop.call_later(FIRST_CHECK, self._check_deadlock, own, limit)
         cell.request_turn(self)
-        guard = None
-        if own is not None and self._holds_actor(own[1]):
-            patience = min(own[2][DEADLINE] - monotonic(), cell.host.router.ask_timeout)
-            guard = cell.host.loop.call_later(patience, self._suspect_deadlock, own[1])
         try:
             number = await self._granted
         except BaseException:
             self._left.set_result(False)
             raise
         finally:
-            if guard is not None:
-                guard.cancel()
+            if self._guard is not None:
+                self._guard.cancel()
         set_turn((cell, number, self.envelope if own is None else own[2]))  # the call's caller and deadline stay
 
     async def __aexit__(
@@ -84,23 +89,40 @@ class ExplicitTurn:
                 f"context.turn() was called in {cell.name}.{own[2][0].name}, which is read_only: mark it "
                 f"@handler(background=True) instead"
             )
-        holders = [cell.task, cell.lifespan and cell.lifespan.task]
-        if own is not None and self._holds_actor(own[1]):
-            if cell.side is not None and own[1] in cell.side:
-                holders.append(cell.side[own[1]][1])
-            elif cell.requests:
-                holders.append(cell.requests[0].task)
-        if self.task in holders:
+        if self.task in self._holders():
             raise self._inside_turn()
 
-    def _holds_actor(self, turn: int) -> bool:
+    def _holders(self) -> list[Any]:
+        """Return the tasks that must go on before any further turn can begin."""
         cell = self._cell
-        return cell.is_running(turn) and (cell.side is None or turn not in cell.side or cell.side.blocks(turn))
+        holders: list[Any] = [cell.task, cell.lifespan and cell.lifespan.task]
+        if cell.requests and cell.current is cell.requests[0].envelope:
+            holders.append(cell.requests[0].task)
+        if cell.side is not None and cell.side.blocking:
+            holders += [task for _, task, _, blocks in cell.side_turns if blocks]
+        return holders
 
-    def _suspect_deadlock(self, turn: int) -> None:
-        """Give up if the handler that started this task still runs after its time: it probably awaits the task."""
-        if self._holds_actor(turn) and not self._granted.done():
+    def _check_deadlock(self, own: Turn | None, limit: float) -> None:
+        """Give up if a running turn awaits this task.
+
+        A task group or `asyncio.wait` hides what it awaits. So also give up if the turn that started the task still
+        runs at the monotonic time `limit`.
+        """
+        cell, waiting, is_awaited = self._cell, self._holders(), False
+        if self._granted.done():
+            return
+        while waiting and not is_awaited:
+            future = waiting.pop()
+            is_awaited = future is self.task
+            if (awaited := getattr(future, "_fut_waiter", None)) is not None:
+                waiting.append(awaited)
+            waiting += getattr(future, "_children", ())  # of `gather`
+        if own is not None and monotonic() >= limit and cell.is_running(own[1]):
+            is_awaited |= cell.side is None or own[1] not in cell.side or cell.side.blocks(own[1])
+        if is_awaited:
             self._granted.set_exception(self._inside_turn())
+        else:
+            self._guard = cell.host.loop.call_later(NEXT_CHECKS, self._check_deadlock, own, limit)
 
     def _inside_turn(self) -> RuntimeError:
         return RuntimeError(

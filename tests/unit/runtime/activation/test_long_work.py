@@ -205,7 +205,24 @@ class Worker(Actor, mailbox=3):
             async with self.context.turn():
                 pass
 
+        if how == "in a group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(take())
         await (take() if how == "directly" else asyncio.gather(take()))
+
+    async def begin(self) -> None:
+        async def work() -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await self.inside("directly")
+
+        self._task = asyncio.create_task(work())
+        await asyncio.sleep(0)
+
+    async def end(self) -> None:
+        self._task.cancel()
+        await self._task
 
     @handler(background=True)
     async def nested(self) -> None:
@@ -242,13 +259,14 @@ async def test_a_call_can_replace_the_earlier_ones_and_is_bound_by_its_timeout(n
 @everywhere
 async def test_a_turn_inside_a_turn_raises(node: Node) -> None:
     worker = node.ref(Worker, "a")
-    for call in (worker.inside("directly"), worker.nested()):
+    await worker.begin()
+    for call in (worker.inside("directly"), worker.inside("in a task"), worker.nested(), worker.end()):
         with pytest.raises(RuntimeError, match="would wait for itself"):
             await call
     with pytest.raises(RuntimeError, match="read_only"):
         await worker.reading()
-    with pytest.raises((RuntimeError, CallTimeout)):
-        await worker.inside("in a task")
+    with pytest.raises((ExceptionGroup, CallTimeout)):
+        await worker.inside("in a group")
     assert await worker.work(0) == 1
 
 
