@@ -129,15 +129,17 @@ class Providers:
 
 async def _opened(provider: Provider, stack: AsyncExitStack) -> object:
     """Call a provider and return its value. A context manager is entered on `stack`."""
-    call: Callable[[], Any] = provider
-    if inspect.isasyncgenfunction(provider):
-        call = contextlib.asynccontextmanager(provider)
-    elif inspect.isgeneratorfunction(provider):
-        call = contextlib.contextmanager(provider)
-    made: object = call()
+    made = _as_manager(provider())
     if inspect.isawaitable(made) and not _is_context_manager(made):
         made = await made
     return await _entered(made, stack) if _is_context_manager(made) else made
+
+
+def _as_manager(made: Any) -> object:
+    """Return a generator, which is to yield once, as a context manager, and anything else as it is."""
+    if inspect.isasyncgen(made):
+        return contextlib.asynccontextmanager(lambda: made)()
+    return contextlib.contextmanager(lambda: made)() if inspect.isgenerator(made) else made
 
 
 async def _entered(manager: Any, stack: AsyncExitStack) -> object:

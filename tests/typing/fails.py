@@ -11,8 +11,11 @@ from ringcast import (
     Ref,
     Supervisor,
     broadcast,
+    connect,
     handler,
     props,
+    provided,
+    stored_list,
     submit,
     tell,
     using,
@@ -115,3 +118,23 @@ async def classes_and_keys(node: Node, counters: list[Ref[Counter]]) -> None:
     node.ref(Plain, "a")  # error: not an actor class
     props(Plain)  # error: not an actor class
     Node(clustr="shop")  # error: no such option
+
+
+class Service(DurableActor[int]):
+    counter = provided(Plain)
+    names = stored_list(str)
+
+    async def work(self, other: Ref[Counter]) -> None:
+        self.counter.missing()  # error: a dependency has its type
+        await self.names.append(1)  # error: a stored list has the type of its items
+        await self.context.send(other.add, "1")  # error: send checks arguments
+        await self.context.enter(1)  # error: not a context manager
+
+
+async def blind(call: int) -> None: ...
+
+
+def options(counter: Ref[Counter]) -> None:
+    Node(middleware=[blind])  # error: a middleware takes a call and proceed
+    Node(carry=["request_id"])  # error: not a context variable
+    connect().call(counter.add, "1")  # error: a blocking call checks arguments

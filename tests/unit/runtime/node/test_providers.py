@@ -134,6 +134,7 @@ class Pool(Scripted):
         made,
         generated,
         generated_later,
+        lambda: generated_later(),
         contextmanager(generated),
         asynccontextmanager(generated_later),
         made_to_enter,
