@@ -280,7 +280,9 @@ class LineageState:
             return [Send(sender.address, Unfit(message.charter.differs_from(self._charter)))]
         if not self._planner.is_in_view(applicant.identity):
             others = [member for member in self.view.members if member.id != applicant.id]
-            if not fits_store(applicant, others):
+            # All nodes may have restarted on another store, so the members in a restarted voter's record prove nothing.
+            is_sure = self._planner.is_in_view(self.me.identity) or not fits_store(applicant, [self.me])
+            if is_sure and not fits_store(applicant, others):
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
         held = self.view.member(applicant.id)
         if held is not None and is_same_process(applicant, held):

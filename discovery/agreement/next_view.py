@@ -190,6 +190,12 @@ class NextViewPlanner:
                 self._consider(members, member, out)
             elif (held := members.get(member.id)) is not None and held.identity == member.identity:
                 self._consider(members, replace(member, store=held.store), out)
+            elif member.identity == self.me.identity and not fits_store(
+                member, (held for held in view.members if held.id != member.id and held.identity not in out)
+            ):
+                # This voter has restarted on another store. Either the members on the old one refuse it, or they
+                # turn out to be gone. A view proposed before that could consist of dead runs alone.
+                return view.members
         kept = [member for member in members.values() if member.identity not in out]
         kept.sort(key=lambda member: member.seniority)
         if not kept or all(member.leaving for member in kept):
