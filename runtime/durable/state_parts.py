@@ -135,7 +135,7 @@ def _slots_of(kind: Any) -> tuple[str, ...] | None:
     """Return the names of a record's fields outside its ``__dict__``; None if the class is no record."""
     if not any(hasattr(kind, mark) for mark in ("__dataclass_fields__", "__struct_fields__", "model_fields")):
         return None
-    names: Iterable[str] = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
+    names: list[str] = [name for base in kind.__mro__ for name in base.__dict__.get("__slots__", ())]
     return tuple(name for name in names if name not in ("__dict__", "__weakref__"))
 
 
