@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.report import machine
+from benchmarks.harness.machine import machine
 from ringcast import run
 
 from .figures import Figure

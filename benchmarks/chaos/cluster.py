@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.namespaces import Host
+from benchmarks.harness.namespaces import Host
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 

@@ -9,8 +9,8 @@ import shutil
 import subprocess
 from collections.abc import Iterable
 
-from benchmarks.namespaces import Host
-from benchmarks.namespaces import why_not as no_namespaces
+from benchmarks.harness.namespaces import Host
+from benchmarks.harness.namespaces import why_not as no_namespaces
 
 __all__ = ["cut_off", "deaf_to", "heal", "lossy", "plug", "silent", "unplug", "why_not", "without_udp"]
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from typing import Any
 
-from benchmarks.namespaces import lan
+from benchmarks.harness.namespaces import lan
 from ringcast.discovery.profile import LAN
 
 from .cluster import asked, cluster, shuffled

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from benchmarks.namespaces import Host
+from benchmarks.harness.namespaces import Host
 
 __all__ = ["NodeProcess", "Seen"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 
-from benchmarks.tree import SURVIVORS, TARGETS, restarts
+from benchmarks.chaos.tree import SURVIVORS, TARGETS, restarts
 
 from .figures import Figure
 

@@ -1,6 +1,6 @@
 """Measure tasks and shared objects beside their peers: ``python -m benchmarks compute [PART ...]``."""
 
-from benchmarks.comparison import run_parts
+from ._comparison import run_parts
 
 
 def main(arguments: list[str]) -> int:

@@ -17,7 +17,8 @@ from typing import Any
 import numpy
 
 import ringcast.dask
-from benchmarks.comparison import Comparison
+
+from ._comparison import Comparison
 
 distributed, dataframe, pandas = map(importlib.import_module, ("distributed", "dask.dataframe", "pandas"))
 PARTS = 8

@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from typing import Any
 
 import ringcast
-from benchmarks.comparison import Comparison
+from benchmarks.harness.servers import postgresql_server, redis_server
 from ringcast import DurableActor, Node, Queue
 
-from ..servers import postgresql_server, redis_server
+from ._comparison import Comparison
 from ._consumers import AT_ONCE, Echo, consumers
 
 TEXT = "x" * 200

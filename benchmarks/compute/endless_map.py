@@ -13,7 +13,8 @@ from typing import Any
 import psutil
 
 import ringcast
-from benchmarks.comparison import Comparison
+
+from ._comparison import Comparison
 
 WORKLOADS: dict[str, tuple[Callable[[Any], object], Callable[[int], object]]] = {
     "numbers": (abs, int),

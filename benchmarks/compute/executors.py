@@ -11,8 +11,8 @@ from functools import partial
 import joblib
 
 import ringcast.joblib
-from benchmarks.comparison import Comparison, medians
 
+from ._comparison import Comparison, medians
 from ._models import MODELS
 from .tasks import compute
 

@@ -9,12 +9,12 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
-from benchmarks.comparison import Comparison, medians
+from benchmarks.harness.servers import redis_server
 from ringcast import Local, props
 from ringcast.runtime.shared.locks.locks import LockOwner
 from ringcast.runtime.shared.owner import SHARDS, shard_of
 
-from ..servers import redis_server
+from ._comparison import Comparison, medians
 from ._members import SLICES, Members, Probe, redis_at, three_members
 
 

@@ -11,10 +11,10 @@ import time
 from collections.abc import Iterator
 
 import ringcast
-from benchmarks.comparison import Comparison
 from ringcast import Node, tell
 from ringcast.runtime.reports.planning import Plan
 
+from ._comparison import Comparison
 from ._members import Members, Probe, cluster
 
 KEYS, RATE, TURN_SECONDS = 1000, 500, 0.002

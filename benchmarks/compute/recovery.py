@@ -11,9 +11,9 @@ from itertools import pairwise
 import psutil
 
 import ringcast
-from benchmarks.comparison import Comparison
 from ringcast import CallError, NodeConfig, props
 
+from ._comparison import Comparison
 from ._members import Members, Probe, cluster
 
 ACTORS = 4

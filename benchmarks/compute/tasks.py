@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any
 
 import ringcast
-from benchmarks.comparison import Comparison, medians
+
+from ._comparison import Comparison, medians
 
 PEER = "ProcessPoolExecutor"
 

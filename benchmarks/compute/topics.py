@@ -8,10 +8,10 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
-from benchmarks.comparison import Comparison, medians
+from benchmarks.harness.servers import redis_server
 from ringcast import tell
 
-from ..servers import redis_server
+from ._comparison import Comparison, medians
 from ._members import SLICES, Members, msgpack, redis_at, three_members
 
 PIPELINE = 100

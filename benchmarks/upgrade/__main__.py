@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from benchmarks.harness import namespaces
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 
-from .. import namespaces
 from .pods import CHECKOUT
 
 RELEASE = "02c5fa4"

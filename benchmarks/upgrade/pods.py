@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..namespaces import Host
+from benchmarks.harness.namespaces import Host
+
 from .load import APP_PORT
 
 CHECKOUT = Path(__file__).resolve().parents[2]

@@ -1,150 +1,76 @@
 """The benchmarks run in one and in two processes, and report anything that they cannot measure."""
 
-import json
-import math
 import os
-import platform
 import subprocess
 import sys
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
-
-from benchmarks import speed
-from benchmarks.steps import STEPS
 
 pytestmark = pytest.mark.slow
 
 TIMEOUT = 240
 """Seconds after which a benchmark counts as hung, even on a busy machine."""
 
-SPEED_PARTS = sorted({file.stem for file in Path(speed.__file__).parent.glob("[a-z]*.py")} - {"peers"})
-"""All parts but the one that installs other libraries."""
+
+def command(*args: str, **more: str) -> subprocess.CompletedProcess[str]:
+    whole = [sys.executable, "-m", "benchmarks", *args]
+    return subprocess.run(whole, capture_output=True, text=True, timeout=TIMEOUT, env=os.environ | more)
 
 
-def bench(*args: str, peers: str = "") -> subprocess.CompletedProcess[str]:
-    whole = [sys.executable, "-m", "benchmarks", *args, "--peers", peers]
-    return subprocess.run(whole, capture_output=True, text=True, timeout=TIMEOUT)
-
-
-def command(*args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, "-m", "benchmarks", *args], capture_output=True, text=True, timeout=TIMEOUT)
-
-
-def test_every_kind_of_workload_is_measured() -> None:
-    done = bench("L1", "R2", "S1", "M1", "--rounds", "1", "--scale", "0.005", "--json")
+def verdicts(*rows: str, **more: str) -> tuple[dict[str, str], str]:
+    """Return the last cell of each row that a short run of ``calls`` prints, and all of its output."""
+    done = command("calls", *rows, "--rounds", "1", "--scale", "0.01", **more)
     assert done.returncode == 0, done.stderr
-    rows = {row["work"]: row for row in map(json.loads, done.stdout.splitlines())}
-    assert list(rows) == ["L1", "R2", "S1", "M1"]
-    for row in rows.values():
-        assert len(row["simple"]) == len(row["general"]) == 1
-        assert row["errors"] == []
-    assert rows["R2"]["ratio_general"] > 0
-    assert len(rows["M1"]["limit"]) == 2, "the idle connection of each handler's process"
-    assert rows["M1"]["ratio_general"] > 0
+    lines = done.stdout.partition("\n\n")[0].splitlines()[1:]
+    return {line.split()[0]: line.rpartition("  ")[2] for line in lines}, done.stdout
 
 
-def test_the_cost_of_tls_is_measured() -> None:
-    done = bench("E2", "E4", "H1", "--rounds", "1", "--scale", "0.01", "--json")
-    assert done.returncode == 0, done.stderr
-    rows = {row["work"]: row for row in map(json.loads, done.stdout.splitlines())}
-    assert list(rows) == ["E2", "E4", "H1"]
-    assert all(row["errors"] == [] for row in rows.values())
-    assert len(rows["E2"]["limit"]) == len(rows["E2"]["general"]) == 1
-    assert rows["E2"]["simple"] == []
-    assert rows["E2"]["ratio_general"] > 0
-    assert rows["H1"]["general"][0] > 0.1, "milliseconds: there is a handshake in each"
+def test_every_kind_of_call_is_measured_against_its_goal() -> None:
+    options = ("keyword", "using", "timeout", "read_only", "second", "model")
+    rows = [f"{setting}-{option}" for setting in ("local", "remote") for option in options]
+    rows += ["local-suspends", "remote-hooked", "remote-hooked-single", "streams"]
+    found, _ = verdicts(*rows)
+    assert sorted(found) == sorted(rows)
+    assert set(found.values()) <= {"yes", "NO"}
 
 
-def test_large_messages_move_beside_small_ones() -> None:
-    done = bench("M1", "--rounds", "1", "--scale", "1", "--json")
-    assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout)["beside_mb_s"]["general"] > 0
+def test_the_plain_call_is_compared_with_the_earlier_commit() -> None:
+    found, output = verdicts("local-plain")
+    if "not in this checkout's history" in output:
+        pytest.skip("a shallow clone")
+    assert found["local-plain"] in ("yes", "NO")
 
 
-def test_markdown_has_the_table_and_the_software_versions() -> None:
-    done = bench("L2", "--rounds", "1", "--scale", "0.005", "--markdown")
-    assert done.returncode == 0, done.stderr
-    head, _, row, _, machine = done.stdout.splitlines()
-    assert head.startswith("| work | unit | limit |")
-    assert row.startswith("| L2 | /s | ")
-    assert f"{platform.python_implementation()} {platform.python_version()}" in machine
-    assert f"uvloop {version('uvloop')}, msgpack {version('msgpack')}" in machine
-
-
-def test_an_unknown_workload_is_refused_with_the_valid_names() -> None:
-    done = bench("L9")
-    assert done.returncode == 2
-    assert (
-        "no such workload: L9; there are L1 L2 L3 R1 R1s R1p R2 R3 R4 S1 N1 N2 W1 W2 F1 K1 M1 E1 E1s E2 E3 E4 H1"
-        in done.stderr
-    )
-
-
-def test_nested_suspending_streaming_and_client_workloads_are_measured() -> None:
-    done = bench("N1", "N2", "W1", "W2", "F1", "K1", "--rounds", "1", "--scale", "0.002", "--json")
-    assert done.returncode == 0, done.stderr
-    rows = {row["work"]: row for row in map(json.loads, done.stdout.splitlines())}
-    assert list(rows) == ["N1", "N2", "W1", "W2", "F1", "K1"]
-    for row in rows.values():
-        assert row["errors"] == []
-        assert row["ratio_general"] > 0
+def test_the_web_route_is_measured_in_each_of_its_ways() -> None:
+    found, output = verdicts("web-many")
+    if "PostgreSQL was left out" in output:
+        pytest.skip("PostgreSQL is not installed")
+    assert list(found) == ["web-many", "web-many-elsewhere", "web-many-update"]
+    assert found["web-many"] in ("yes", "NO")
+    assert "not measured" not in found.values()
 
 
 def test_a_peer_that_is_not_here_is_named_with_the_reason(tmp_path: Path) -> None:
-    env = {**os.environ, "PEERS_HOME": str(tmp_path), "RINGCAST_PEER_SCRIPTS": str(tmp_path)}
-    args = ["-m", "benchmarks", "L2", "--rounds", "1", "--scale", "0.005", "--peers", "pykka", "--markdown"]
-    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=TIMEOUT, env=env)
-    assert done.returncode == 0, done.stderr
-    assert "* pykka: not measured, its script is not beside the checkout" in done.stdout
+    found, output = verdicts("peers-here", PEERS_HOME=str(tmp_path))
+    assert found == {"peers-here": "not measured"}
+    assert "casty was left out: it is not installed; run `python -m benchmarks peers`." in output
 
 
-def test_a_peer_is_measured_by_its_script(tmp_path: Path) -> None:
-    script = tmp_path / "run_all.py"
-    script.write_text(
-        """import json, os, sys
-line = {"workload": sys.argv[1], "ops_s": 4321.0 * int(os.environ["PEERS_RUNS"])}
-print(json.dumps(line if sys.argv[1] == "pykka:L2" else {"errors": [{"error": "exit 1", "tail": "no luck"}]}))
-"""
-    )
-    python = tmp_path / "pykka" / "bin" / "python"
+def test_a_peer_that_fails_fails_the_run(tmp_path: Path) -> None:
+    python = tmp_path / "casty" / "bin" / "python"
     python.parent.mkdir(parents=True)
-    python.touch()
-    env = {**os.environ, "PEERS_HOME": str(tmp_path), "RINGCAST_PEER_SCRIPTS": str(tmp_path)}
-    args = ["-m", "benchmarks", "L2", "L3", "--rounds", "2", "--scale", "0.005", "--peers", "pykka", "--markdown"]
-    done = subprocess.run([sys.executable, *args], capture_output=True, text=True, timeout=TIMEOUT, env=env)
-    assert done.returncode == 0, done.stderr
-    assert "| 4,321<br>x " in done.stdout
-    assert "* pykka, L3: not measured, exit 1: no luck" in done.stdout
+    python.write_text("#!/bin/sh\nexit 1\n")
+    python.chmod(0o755)
+    done = command("peers-here", "--rounds", "1", PEERS_HOME=str(tmp_path))
+    assert done.returncode == 1
+    assert "The local rows failed: with_casty ended" in done.stdout
 
 
-def test_an_unknown_peer_is_refused_with_the_valid_names() -> None:
-    done = bench("L2", peers="akka")
+def test_an_unknown_row_is_refused_with_the_valid_names() -> None:
+    done = command("L9")
     assert done.returncode == 2
-    assert "no such peer: akka; there are erlang casty" in done.stderr
-
-
-def test_a_profile_divides_all_of_an_operation_among_its_steps() -> None:
-    done = command("profile", "R2", "--scale", "0.5")
-    assert done.returncode == 0, done.stderr
-    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in done.stdout.splitlines() if "|" in line]
-    columns = {line[0]: [float(cell) for cell in line[1:5]] for line in lines[2:]}
-    for column in range(4):
-        parts = sum(values[column] for name, values in columns.items() if name in STEPS)
-        assert parts == pytest.approx(columns["**all**"][column], abs=0.1)
-    assert columns["pack"][0] > 0
-    assert columns["turn"][1] > 0
-
-
-@pytest.mark.parametrize("part", SPEED_PARTS)
-def test_a_part_of_the_speed_benchmark_prints_its_rows(part: str) -> None:
-    done = command("speed", part, "--rounds", "1", "--scale", "0.01")
-    assert done.returncode == 0, done.stderr
-    head, _, *rows = (line.split(" | ") for line in done.stdout.splitlines() if line.startswith("|"))
-    assert head[0] == f"| {part}"
-    assert rows
-    assert all(math.isfinite(float(row[1].split()[0].replace(",", ""))) for row in rows), done.stdout
+    assert "no such row: L9; there are web-hot " in done.stderr
 
 
 def test_start_up_is_measured_against_its_targets() -> None:

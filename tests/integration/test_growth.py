@@ -9,8 +9,8 @@ import pytest
 pytestmark = pytest.mark.slow
 
 QUADRATIC = """
-from benchmarks import growth
-from benchmarks.growth_curves import CURVES, Curve
+from benchmarks.growth import work as growth
+from benchmarks.growth.curves import CURVES, Curve
 
 async def scan(size, measure):
     async with measure(size):

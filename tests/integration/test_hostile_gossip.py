@@ -1,4 +1,4 @@
-"""Strangers at the UDP port and in multicast DNS, in small numbers; `benchmarks.hostile_gossip` sends more."""
+"""Strangers at the UDP port and in multicast DNS, in small numbers; `benchmarks.hostile.gossip` sends more."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.hostile_gossip import Victim, announcements, gossip
+from benchmarks.hostile.gossip import Victim, announcements, gossip
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.sources.source import Seeds
 

@@ -1,10 +1,10 @@
-"""A node refuses unauthorized peers; `benchmarks.hostile_tls` prints the cases."""
+"""A node refuses unauthorized peers; `benchmarks.hostile.tls` prints the cases."""
 
 from __future__ import annotations
 
 import pytest
 
-from benchmarks.hostile_tls import LIMIT, PATIENCE, matrix
+from benchmarks.hostile.tls import LIMIT, PATIENCE, matrix
 from ringcast import NodeConfig
 from ringcast.discovery.transport import link
 

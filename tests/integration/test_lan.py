@@ -2,8 +2,8 @@
 
 import pytest
 
-from benchmarks.lan import measured
-from benchmarks.namespaces import why_not
+from benchmarks.harness.namespaces import why_not
+from benchmarks.hostile.lan import measured
 
 pytestmark = pytest.mark.slow
 

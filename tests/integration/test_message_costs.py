@@ -1,4 +1,4 @@
-"""The instructions and calls per message stay within the counts in benchmarks/counts.json."""
+"""The instructions and calls per message stay within the counts in benchmarks/calls/counts.json."""
 
 import os
 import subprocess

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 
 import pytest
 
-from benchmarks.hostile_gossip import MDNS, announcement, multicaster, packet, record, wire_name
+from benchmarks.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
 from ringcast.discovery.sources import multicast
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Announcement

@@ -14,7 +14,7 @@ from benchmarks.chaos.cluster import Cluster, asked, cluster
 from benchmarks.chaos.partitions import parted
 from benchmarks.chaos.process import NodeProcess
 from benchmarks.chaos.strain import evicted, warnings_each
-from benchmarks.namespaces import Host, lan
+from benchmarks.harness.namespaces import Host, lan
 from ringcast.discovery.profile import LOCAL
 
 pytestmark = pytest.mark.slow

@@ -2,7 +2,7 @@
 
 import sys
 
-from benchmarks.counts import ROOT, Counter, compare
+from benchmarks.calls.counts import ROOT, Counter, compare
 
 
 def kept(instructions: int, calls: int) -> dict[str, dict[str, int]]:

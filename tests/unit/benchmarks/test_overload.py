@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from benchmarks.overload import Outcome, missed
+from benchmarks.growth.overload import Outcome, missed
 
 
 def outcome(**more: object) -> Outcome:

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from benchmarks.page import put
+from benchmarks.harness.page import put
 
 
 def test_a_section_is_replaced_and_the_others_stay(tmp_path: Path) -> None:

@@ -1,81 +1,65 @@
-"""The table that is printed, and the page that shows one."""
+"""The tables that ``calls`` prints, and the page that shows them."""
 
-from pathlib import Path
+import pytest
 
-from benchmarks.report import beside_peers, cells, markdown
-from benchmarks.row import WORKS, Row
-from benchmarks.workloads import Measurement
+from benchmarks.calls.rows import MEMORY, ROWS, Cost, Work, for_users, shown_to_users
+from benchmarks.calls.worker import CENTS, Load
 
-BY_NAME = {work.name: work for work in WORKS}
-DOCS = Path(__file__).resolve().parents[3] / "docs"
-MESSAGES = (DOCS / "reference/benchmarks.md").read_text().split("## Messages")[1].split("\n## ")[0]
+BY_NAME = {row.name: row for row in ROWS}
 
 
-def mixed() -> Row:
-    def run(p99_us: float, beside_mb_s: float | None = None) -> Measurement:
-        return Measurement(1, 1.0, p99_us=p99_us, beside_mb_s=beside_mb_s)
-
-    ours = {"simple": [run(110, 250)], "general": [run(110, 240), run(120, 240), run(190, 300)]}
-    return Row(BY_NAME["M1"], limit=[run(100)], ours=ours)
+def cells(name: str, *microseconds: float) -> list[str]:
+    row = BY_NAME[name]
+    return row.cells({work: Cost(time, 2 * time) for work, time in zip(row.works, microseconds, strict=True)})[1:]
 
 
-def test_cells_have_the_median_above_and_the_rest_below() -> None:
-    assert cells(mixed()) == [
-        ("M1",),
-        ("us p99",),
-        ("100.0",),
-        ("110.0",),
-        ("1.10", "at 250 MB/s"),
-        ("120.0", "110.0 to 190.0"),
-        ("1.20", "at 240 MB/s"),
-        ("<= 3",),
-        ("yes",),
-    ]
+def test_a_time_is_judged_as_a_multiple_of_its_baseline() -> None:
+    assert cells("local-keyword", 3, 2) == ["3.0 µs", "plain: 2.0 µs", "1.50", "≤ 1.5", "yes"]
+    assert cells("local-keyword", 3.1, 2)[-1] == "NO"
 
 
-def test_missing_measurements_show_a_dash_and_failures_show_their_reason() -> None:
-    row = Row(BY_NAME["S1"], errors=["no"])
-    assert cells(row)[2:] == [("-",), ("-",), ("-",), ("-",), ("-",), (">= 120,000", "<= 1,024 B"), ("failed",)]
+def test_a_rate_is_judged_against_the_quicker_peer() -> None:
+    assert cells("peers-plain", 5, 100, 20) == ["200,000 /s", "xoscar: 50,000 /s", "4.00", "≥ 3", "yes"]
+    assert cells("peers-plain", 5, 10, 20) == ["200,000 /s", "casty: 100,000 /s", "2.00", "≥ 3", "NO"]
 
 
-def test_markdown_is_one_line_a_row() -> None:
-    head, rule, row, empty, machine = markdown([mixed()], 3).splitlines()
-    assert head.count("|") == rule.count("|") == row.count("|")
-    assert "| 120.0<br>110.0 to 190.0 | 1.20<br>at 240 MB/s | <= 3 | yes |" in row
-    assert empty == ""
-    assert machine.startswith("Medians of 3 rounds; below, the minimum and maximum. ")
+def test_a_model_is_allowed_the_cpu_time_of_a_plain_call_and_one_and_a_half_of_pydantic() -> None:
+    assert cells("remote-model", 10, 4, 4) == ["20.0 µs of CPU", "allowed: 20.0 µs", "1.00", "≤ 1", "yes"]
 
 
-def rows_of(text: str) -> list[list[str]]:
-    lines = [line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("|")]
-    return lines[2:]
+def test_memory_is_judged_by_itself() -> None:
+    assert cells("streams", 21) == ["21.0 KB", "", "", "≤ 20 KB", "NO"]
 
 
-def test_the_page_explains_every_row_with_its_limit_and_target() -> None:
-    explained = rows_of(MESSAGES)
-    assert [row[0] for row in explained] == [work.name for work in WORKS]
-    for (_, _, _, limit, _, target, _), work in zip(explained, WORKS, strict=True):
-        assert limit == (work.limit or "none"), work.name
-        aim = work.aim.replace("<=", "≤").replace(">=", "≥") or "none"
-        assert target.partition(",")[0] == aim or target.startswith(f"{aim}/s"), work.name
+def test_one_peer_alone_gives_no_verdict() -> None:
+    row = BY_NAME["peers-plain"]
+    assert row.cells(dict.fromkeys(row.works[:2], Cost(1, 1)))[-1] == "not measured"
 
 
-def test_the_page_shows_a_result_of_every_row_against_todays_target() -> None:
-    for (_, _, result, _, ratio, _, met), work in zip(rows_of(MESSAGES), WORKS, strict=True):
-        assert result[0].isdigit(), work.name
-        assert ratio[0].isdigit() == bool(work.limit), work.name
-        assert (met in {"yes", "no"}) == bool(work.aim), work.name
+def test_a_row_is_chosen_by_whole_words() -> None:
+    assert [row.name for row in ROWS if row.is_chosen_by("model")] == ["local-model", "remote-model", "peers-model"]
+    assert not any(row.is_chosen_by("mod") for row in ROWS)
 
 
-def test_peers_are_shown_with_their_ratio_to_ringcast() -> None:
-    rate = [Measurement(count=100, seconds=1.0)]
-    row = Row(BY_NAME["R2"], ours={"simple": rate, "general": rate}, peers={"erlang": [50.0], "casty": [200.0]})
-    table, why = beside_peers([row], {"ray": "it has no environment"}).split("\n\n")
-    assert table.splitlines()[-1] == "| R2 | /s | 100 | 50<br>x 2.00 | 200<br>x 0.50 |"
-    assert why == "* ray: not measured, it has no environment"
+async def test_a_load_with_a_wrong_answer_is_not_timed() -> None:
+    async def wrong(cents: int) -> int:
+        return cents + 1
+
+    with pytest.raises(RuntimeError, match=f"the answer was {CENTS + 1}"):
+        await Load([wrong]).warm_up()
 
 
-def test_a_latency_is_better_when_it_is_less() -> None:
-    own = [Measurement(1, 1.0, p50_us=20.0)]
-    row = Row(BY_NAME["R1"], ours={"simple": own, "general": own}, peers={"erlang": [30.0]})
-    assert beside_peers([row], {}).splitlines()[-1] == "| R1 | us p50 | 20.0 | 30.0<br>x 1.50 |"
+def ahead_everywhere() -> dict[Work, Cost]:
+    return {work: Cost(5, 5) if work.system == "ringcast" else Cost(10, 10) for work in shown_to_users()}
+
+
+def test_a_whole_run_measures_all_that_the_page_shows() -> None:
+    assert set(shown_to_users()) <= {work for row in ROWS for work in row.works}
+    assert MEMORY in shown_to_users()
+
+
+def test_the_page_says_where_others_are_faster() -> None:
+    assert "nothing else was faster" in for_users(ahead_everywhere())
+    text = for_users(ahead_everywhere() | {Work("local", "plain", "xoscar"): Cost(4, 4)})
+    assert "| A call within one process | 5.0 µs | 10.0 µs | **4.0 µs** |" in text
+    assert text.endswith("faster than ringcast:\n\n* A call within one process: xoscar.")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks import scale_members
-from benchmarks.scale_members import simulated
+from benchmarks.growth import scale_members
+from benchmarks.growth.scale_members import simulated
 
 NODES = 9
 

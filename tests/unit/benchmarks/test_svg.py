@@ -2,7 +2,7 @@
 
 from xml.etree import ElementTree
 
-from benchmarks.svg import curves
+from benchmarks.growth.svg import curves
 
 NAME = "{http://www.w3.org/2000/svg}"
 

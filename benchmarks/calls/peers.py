@@ -1,0 +1,67 @@
+"""Install the actor systems that ``calls`` compares with, each in its own environment: ``python -m benchmarks peers``.
+
+The environments lie in ``.venv-peers`` in the checkout, or in the folder that PEERS_HOME names.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from importlib.metadata import version
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """Another actor system, and the oldest minor version of Python 3 that it supports."""
+
+    name: str
+    version: str
+    minor: int
+
+    @property
+    def folder(self) -> Path:
+        return Path(os.environ.get("PEERS_HOME") or ROOT / ".venv-peers").absolute() / self.name
+
+    @property
+    def python(self) -> Path:
+        return self.folder / "bin" / "python"
+
+    def describe(self) -> str:
+        python = subprocess.check_output([self.python, "--version"], text=True).strip()
+        return f"{self.name} {self.version} on {python}"
+
+    def install(self) -> bool:
+        """Make the environment, and return whether that worked."""
+        base = _python(self.minor)
+        if base is None:
+            print(f"{self.name} needs Python 3.{self.minor}: put python3.{self.minor} on the path", file=sys.stderr)
+            return False
+        packages = [f"{self.name}=={self.version}", "uvloop", f"pydantic=={version('pydantic')}"]
+        steps = ([base, "-m", "venv", str(self.folder)], [str(self.python), "-m", "pip", "install", "-q", *packages])
+        if any(subprocess.call(step) for step in steps):
+            shutil.rmtree(self.folder, ignore_errors=True)
+        return self.python.exists()
+
+
+PEERS = {peer.name: peer for peer in (Peer("casty", "0.30.2", 13), Peer("xoscar", "0.12.2", 11))}
+
+
+def _python(minor: int) -> str | None:
+    if sys.version_info >= (3, minor):
+        return sys.executable
+    # pyenv's own builds come first, because its stand-in on the path fails unless that version is selected.
+    candidates = [*Path.home().glob(f".pyenv/versions/3.{minor}.*/bin/python"), shutil.which(f"python3.{minor}")]
+    return next((str(python) for python in candidates if python), None)
+
+
+def main(arguments: list[str]) -> int:
+    argparse.ArgumentParser(prog="python -m benchmarks peers", description=__doc__).parse_args(arguments)
+    failed = [peer for peer in PEERS.values() if not (peer.python.exists() or peer.install())]
+    return int(bool(failed))

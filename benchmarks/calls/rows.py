@@ -1,0 +1,199 @@
+"""What is compared with what, the goal of each comparison, and the two tables that show the results."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, TypeAlias
+
+EARLIER = "e849f8e"
+"""The commit that the plain call must keep up with."""
+STREAMS = 5_000
+KEYS = 10_000
+
+
+class Work(NamedTuple):
+    """One load on one system. All works of a setting take turns in the same rounds."""
+
+    setting: str
+    load: str
+    system: str = "ringcast"
+
+
+class Cost(NamedTuple):
+    """Microseconds for each call: elapsed, and of the CPU time of the caller and its server together."""
+
+    elapsed: float
+    cpu: float
+
+
+Costs: TypeAlias = Mapping[Work, Cost]
+
+MEMORY = Work("streams", "open")
+"""The one work that is not timed. Both fields of its cost hold kilobytes."""
+
+
+@dataclass(frozen=True)
+class Row:
+    """A comparison.
+
+    Attributes:
+        name: Selects the row on the command line, whole or by any of its words.
+        beside: The baseline is the quickest of these. Without any, the goal bounds the figure itself.
+        plus: A work of which 1.5 times the cost is added to the baseline. The row then compares CPU time.
+        at_most: The goal for ringcast's time, divided by the baseline's.
+        at_least: The goal for ringcast's rate, divided by the baseline's.
+    """
+
+    name: str
+    work: Work
+    baseline: str = ""
+    beside: tuple[Work, ...] = ()
+    plus: Work | None = None
+    at_most: float | None = None
+    at_least: float | None = None
+
+    @property
+    def works(self) -> tuple[Work, ...]:
+        return (self.work, *self.beside, *([self.plus] if self.plus else []))
+
+    def is_chosen_by(self, word: str) -> bool:
+        return f"-{word}-" in f"-{self.name}-"
+
+    def cells(self, costs: Costs, *, is_cpu: bool = False) -> list[str]:
+        """Return the name, the result, the baseline, the ratio, the goal and whether it is met."""
+        goal = f"≥ {self.at_least:g}" if self.at_least else f"≤ {self.at_most:g}" if self.at_most else ""
+        if any(work not in costs for work in self.works):
+            return [self.name, "", self.baseline, "", goal, "not measured"]
+        is_cpu = bool(self.plus) or (is_cpu and self.work.setting != "web")  # PostgreSQL's CPU time is unknown
+        ours, *others = (costs[work].cpu if is_cpu else costs[work].elapsed for work in self.works)
+        if not others:
+            return [self.name, f"{ours:.1f} KB", "", "", f"{goal} KB", self._verdict(ours)]
+        theirs = others[0] + 1.5 * others[1] if self.plus else min(others)
+        is_rate = not self.at_most
+        ratio = theirs / ours if is_rate else ours / theirs
+        show, unit = rate if is_rate else duration, " of CPU" if is_cpu else ""
+        baseline = self.baseline or self.beside[others.index(theirs)].system
+        return [self.name, show(ours) + unit, f"{baseline}: {show(theirs)}", f"{ratio:.2f}", goal, self._verdict(ratio)]
+
+    def _verdict(self, figure: float) -> str:
+        if self.at_most:
+            return "yes" if figure <= self.at_most else "NO"
+        return ("yes" if figure >= self.at_least else "NO") if self.at_least else ""
+
+
+def duration(microseconds: float) -> str:
+    return f"{microseconds:,.{1 if microseconds < 100 else 0}f} µs"
+
+
+def rate(microseconds: float) -> str:
+    return f"{float(f'{1e6 / microseconds:.3g}'):,.0f} /s"
+
+
+def _peers(setting: str, load: str) -> tuple[Work, ...]:
+    return Work(setting, load, "casty"), Work(setting, load, "xoscar")
+
+
+def _rows() -> list[Row]:
+    options = ("keyword", "using", "timeout", "read_only")
+    rows: list[Row] = []
+    for load, goal in (("hot", 2), ("many", 1.5)):
+        ours, locked = Work("web", load), (Work("web", load, "for-update"),)
+        rows += [
+            Row(f"web-{load}", ours, "FOR UPDATE", locked, at_least=goal),
+            Row(f"web-{load}-elsewhere", Work("web", load, "elsewhere"), "FOR UPDATE", locked),
+            Row(f"web-{load}-update", ours, "one UPDATE", (Work("web", load, "update"),)),
+        ]
+    for setting in ("local", "remote"):
+        plain = (Work(setting, "plain"),)
+        rows += [
+            Row(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),), at_most=1.15),
+            *(Row(f"{setting}-{load}", Work(setting, load), "plain", plain, at_most=1.5) for load in options),
+            Row(f"{setting}-second", Work(setting, "second"), "plain", plain, at_most=2.5),
+            Row(f"{setting}-model", Work(setting, "model"), "allowed", plain, Work(setting, "pydantic"), at_most=1),
+        ]
+        if setting == "local":
+            rows.append(Row("local-suspends", Work("local", "suspends"), "a task", (Work("local", "task"),), at_most=2))
+    for name, load in (("hooked", "plain"), ("hooked-single", "single")):
+        rows.append(
+            Row(f"remote-{name}", Work("remote", load, "hooked"), "without", (Work("remote", load),), at_most=1.25)
+        )
+    for load in ("plain", *options, "second", "suspends", "model"):
+        theirs = _peers("remote", "plain" if load in options else load)  # their quickest call stands for the options
+        rows.append(Row(f"peers-{load}", Work("remote", load), beside=theirs, at_least=3))
+    for name, setting, load in (("single", "remote", "single"), ("here", "local", "plain"), ("first", "new", "first")):
+        rows.append(Row(f"peers-{name}", Work(setting, load), beside=_peers(setting, load)))
+    return [*rows, Row("streams", MEMORY, at_most=20)]
+
+
+ROWS = _rows()
+
+LEGEND = f"""\
+web: a FastAPI route commits to PostgreSQL for 64 callers, on one hot key or on many ({KEYS:,}).
+  elsewhere: the actor is on another node than the route. update: beside one statement that needs no lock.
+local: one call at a time, in one process. remote: 256 in flight, to another process, over TLS.
+  plain: a handler with an `if` and a call. keyword: charge(cents=7). using: using(ref, timeout=30) on each call.
+  timeout, read_only: options of @handler. second: through a second actor. suspends: the handler sleeps for 0 s.
+  model: ten pydantic fields there and back; allowed is plain plus 1.5 x pydantic's dump and validate, both ways.
+  hooked: with one carried variable and one empty middleware. single: one call at a time.
+peers: remote, beside the quicker of casty and xoscar. here: local. first: the first local call to an actor.
+streams: the server's memory for each of {STREAMS:,} open background streams, with its actor."""
+
+WEB = {"One account for all callers": "hot", f"{KEYS:,} accounts": "many"}
+WAYS = {
+    "ringcast": "Actor in the web process",
+    "elsewhere": "Actor on another node",
+    "for-update": "`SELECT … FOR UPDATE`",
+    "update": "A single `UPDATE`",
+}
+CALLS = {
+    "A call within one process": ("local", "plain", duration),
+    "The first call to a new actor, within one process": ("new", "first", duration),
+    "A call to another process, one at a time": ("remote", "single", duration),
+    "Calls to another process, 256 at a time": ("remote", "plain", rate),
+    "The same, with a handler that waits once": ("remote", "suspends", rate),
+    "The same, with a handler that asks a second actor": ("remote", "second", rate),
+    "The same, with a pydantic model of ten fields each way": ("remote", "model", rate),
+}
+SYSTEMS = ("ringcast", "casty", "xoscar")
+
+
+def _markdown(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(line)} |" for line in (heads, ["---", *["---:"] * (len(heads) - 1)], *lines))
+
+
+def for_users(costs: Costs) -> str:
+    """Return the tables of the manual, with the best of each row in bold, and a sentence on where others are faster."""
+    faster: list[str] = []
+
+    def line(title: str, works: Mapping[str, Work], is_rate: bool, ours: int) -> list[str]:
+        times = [costs[work].elapsed for work in works.values()]
+        own = min(times[:ours])
+        if ahead := [name for name, time in list(zip(works, times, strict=True))[ours:] if time < own]:
+            faster.append(f"{title}: {' and '.join(ahead)}.")
+        texts = map(rate if is_rate else duration, times)
+        return [
+            title,
+            *(f"**{text}**" if time == min(times) else text for text, time in zip(texts, times, strict=True)),
+        ]
+
+    web = [
+        line(title, {head: Work("web", load, way) for way, head in WAYS.items()}, True, 2)
+        for title, load in WEB.items()
+    ]
+    calls = [
+        line(title, {system: Work(setting, load, system) for system in SYSTEMS}, show is rate, 1)
+        for title, (setting, load, show) in CALLS.items()
+    ]
+    calls.append(["Memory for an open background stream and its actor", f"{costs[MEMORY].elapsed:.0f} KB", "-", "-"])
+    verdict = "In this run, nothing else was faster than ringcast in any row."
+    if faster:
+        verdict = "In this run, these were faster than ringcast:\n\n" + "\n".join(f"* {text}" for text in faster)
+    heads = ["Requests to a FastAPI route, from 64 callers", *WAYS.values()]
+    return "\n\n".join([_markdown(heads, web), _markdown(["Work", *SYSTEMS], calls), verdict])
+
+
+def shown_to_users() -> list[Work]:
+    """Return the works that `for_users` needs."""
+    web = [Work("web", load, way) for load in WEB.values() for way in WAYS]
+    return [*web, *(Work(setting, load, system) for setting, load, _ in CALLS.values() for system in SYSTEMS), MEMORY]

@@ -1,0 +1,167 @@
+"""Starts the processes of each system, and times their loads in turn."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+import sys
+import uuid
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from statistics import median
+from typing import Any, cast
+
+import asyncpg
+import psutil
+
+from benchmarks.harness.servers import NoServer, postgresql_server
+
+from .peers import PEERS, ROOT
+from .rows import EARLIER, KEYS, MEMORY, STREAMS, Cost, Work
+
+SECONDS = {"local": 0.1, "new": 0.05, "remote": 0.2, "web": 0.5}
+"""The length of one load's round, in each setting."""
+PATIENCE = 300.0
+PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
+
+
+class Absent(Exception):
+    """A system is not installed here. Its rows are left out, and the run does not fail."""
+
+
+class Process:
+    """A process that runs `worker.serve`."""
+
+    def __init__(self, program: str, process: asyncio.subprocess.Process) -> None:
+        self.program, self.process = program, process
+        self.address = ""
+
+    async def answer(self) -> Any:
+        assert self.process.stdout
+        try:
+            line = await asyncio.wait_for(self.process.stdout.readline(), PATIENCE)
+        except TimeoutError:
+            raise RuntimeError(f"{self.program} gave no answer within {PATIENCE:.0f} s") from None
+        if not line:
+            raise RuntimeError(f"{self.program} ended, with the error above")
+        return json.loads(line)
+
+    async def ask(self, *request: object) -> Any:
+        assert self.process.stdin
+        self.process.stdin.write(f"{json.dumps(request)}\n".encode())
+        return await self.answer()
+
+    async def end(self) -> None:
+        if self.process.returncode is None:
+            self.process.kill()
+        await self.process.wait()
+
+
+class Stage(AsyncExitStack):
+    """The processes of one setting, which end with the block. They keep their files in `folder`."""
+
+    def __init__(self, folder: Path, scale: float) -> None:
+        super().__init__()
+        self._folder, self._scale = folder, scale
+        self._postgresql = ""
+
+    async def measure(self, works: Sequence[Work], rounds: int, absent: dict[str, str]) -> dict[Work, Cost]:
+        """Return the median cost of each work. Note in `absent` each system that is not installed, and why."""
+        if MEMORY in works:
+            kilobytes = await self._memory_of_a_stream()
+            return {MEMORY: Cost(kilobytes, kilobytes)}
+        systems: dict[str, list[Process]] = {}
+        for setting, system in dict.fromkeys((work.setting, work.system) for work in works):
+            try:
+                systems[system] = await self._start_system(setting, system)
+            except Absent as reason:
+                absent["PostgreSQL" if setting == "web" else system] = str(reason)
+        taken = {work: list[Cost]() for work in works if work.system in systems}
+        for work in taken:
+            await systems[work.system][0].ask("warm up", work.load)
+        for number in range(rounds):
+            for work in reversed(taken) if number % 2 else taken:  # so that no work always follows the same one
+                taken[work].append(await self._round(work, systems[work.system]))
+        return {work: Cost(*map(median, zip(*costs, strict=True))) for work, costs in taken.items()}
+
+    async def _round(self, work: Work, processes: Sequence[Process]) -> Cost:
+        before = sum([await process.ask("cpu") for process in processes])
+        count, seconds = await processes[0].ask("round", work.load, SECONDS[work.setting] * self._scale)
+        cpu = sum([await process.ask("cpu") for process in processes]) - before
+        return Cost(seconds / count * 1e6, cpu / count * 1e6)
+
+    async def _memory_of_a_stream(self) -> float:
+        cluster, count = uuid.uuid4().hex, max(int(STREAMS * self._scale), 100)
+        server = await self._start("with_streams", cluster, "server")
+        caller = await self._start("with_streams", cluster, server.address)
+        memory = cast("Any", psutil).Process(server.process.pid).memory_info
+        await caller.ask("run", MEMORY.load, 100)
+        before = memory().rss
+        await caller.ask("run", MEMORY.load, count)
+        return float(memory().rss - before) / count / 1000
+
+    async def _start_system(self, setting: str, system: str) -> list[Process]:
+        """Return the system's processes, the calling one first."""
+        if setting == "web":
+            return await self._start_web(system)
+        peer, cluster = PEERS.get(system), uuid.uuid4().hex
+        if peer and not peer.python.exists():
+            raise Absent("it is not installed; run `python -m benchmarks peers`")
+        checkout = self._earlier() if system == EARLIER else ROOT
+
+        async def start(role: str) -> Process:
+            if peer:
+                return await self._start(f"with_{system}", role, python=str(peer.python))
+            return await self._start("with_ringcast", cluster, role, system, checkout=checkout)
+
+        if setting != "remote":
+            return [await start("local")]
+        server = await start("server")
+        return [await start(server.address), server]
+
+    async def _start_web(self, way: str) -> list[Process]:
+        cluster, keys = uuid.uuid4().hex, str(max(int(KEYS * self._scale), 100))
+        database = await self._database(f"run_{cluster}")
+        seed = [await self._start("with_fastapi", cluster, "server", database, keys)] if way == "elsewhere" else []
+        web = await self._start("with_fastapi", cluster, way, database, keys, *(node.address for node in seed))
+        return [await self._start("web_callers", keys, web.address), web, *seed]
+
+    async def _database(self, name: str) -> str:
+        try:
+            self._postgresql = self._postgresql or self.enter_context(postgresql_server()).address
+        except NoServer as error:
+            raise Absent(str(error)) from None
+        connection = await cast("Any", asyncpg).connect(self._postgresql)
+        await connection.execute(f"CREATE DATABASE {name}")
+        await connection.close()
+        return f"{self._postgresql.rpartition('/')[0]}/{name}"
+
+    def _earlier(self) -> Path:
+        """Return a folder with the earlier commit's packages, and today's benchmarks."""
+        checkout = self._folder / EARLIER
+        if not checkout.exists():
+            command = ["git", "archive", EARLIER, *PACKAGES]
+            archive = subprocess.run(command, cwd=ROOT, capture_output=True) if shutil.which("git") else None
+            if archive is None or archive.returncode:
+                raise Absent("the commit is not in this checkout's history")
+            checkout.mkdir()
+            subprocess.run(["tar", "x"], cwd=checkout, input=archive.stdout, check=True)
+            (checkout / "benchmarks").symlink_to(ROOT / "benchmarks")
+        return checkout
+
+    async def _start(self, program: str, *words: str, python: str = sys.executable, checkout: Path = ROOT) -> Process:
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith(("RINGCAST_", "COVERAGE_"))
+        }
+        env = inherited | {"XDG_DATA_HOME": str(self._folder), "RINGCAST_LOG": "error"}
+        command, pipe = (python, "-m", f"benchmarks.calls.{program}", *words), subprocess.PIPE
+        started = Process(
+            program, await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, cwd=checkout, env=env)
+        )
+        self.push_async_callback(started.end)
+        started.address = await started.answer()
+        return started

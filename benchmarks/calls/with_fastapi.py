@@ -1,0 +1,89 @@
+"""One FastAPI route that adds to an account, written three ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
+
+Each way commits to PostgreSQL before it answers. The actor runs in the web process, or on the node at SEED.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from dataclasses import dataclass
+from typing import Any, cast
+
+import asyncpg
+import uvicorn
+import uvloop
+from fastapi import FastAPI, HTTPException
+
+from ringcast import DurableActor, Node, Seeds
+
+from .worker import serve
+
+POOL = 16
+"""Connections of the routes in SQL. A node uses up to 8."""
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+class Account(DurableActor[Balance], name="benchmarks.Account"):
+    async def add(self, cents: int) -> int:
+        if self.state.cents + cents < 0:
+            raise ValueError("not enough money")
+        self.state.cents += cents
+        return self.state.cents
+
+
+async def with_actor(app: FastAPI, node: Node) -> None:
+    async def add(key: int, cents: int) -> int:
+        return await node.ref(Account, key).add(cents)
+
+    await node.start()
+    app.post("/accounts/{key}/add/{cents}")(add)
+
+
+async def with_sql(app: FastAPI, way: str, database: str, keys: int) -> None:
+    async def lock_and_add(key: int, cents: int) -> int:
+        async with pool.acquire() as connection, connection.transaction():
+            balance: int = await connection.fetchval("SELECT cents FROM accounts WHERE key = $1 FOR UPDATE", key)
+            if balance + cents < 0:
+                raise HTTPException(409, "not enough money")
+            await connection.execute("UPDATE accounts SET cents = $2 WHERE key = $1", key, balance + cents)
+        return balance + cents
+
+    async def add(key: int, cents: int) -> int:
+        statement = "UPDATE accounts SET cents = cents + $2 WHERE key = $1 AND cents + $2 >= 0 RETURNING cents"
+        balance: int | None = await pool.fetchval(statement, key, cents)
+        if balance is None:
+            raise HTTPException(409, "not enough money")
+        return balance
+
+    pool = await cast("Any", asyncpg).create_pool(database, min_size=POOL, max_size=POOL)
+    await pool.execute("CREATE TABLE accounts (key integer PRIMARY KEY, cents bigint NOT NULL)")
+    await pool.execute("INSERT INTO accounts SELECT generate_series(0, $1), 0", keys)
+    await pool.execute("ANALYZE accounts")
+    app.post("/accounts/{key}/add/{cents}")(lock_and_add if way == "for-update" else add)
+
+
+async def main(cluster: str, way: str, database: str, keys: str, seed: str = "") -> None:
+    app = FastAPI()
+    if way == "server":
+        async with Node(cluster=cluster, discovery=[], store=database) as node:
+            await serve({}, node.address)
+    if seed:
+        node = Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", hosts=[], store=database)
+        await with_actor(app, node)
+    elif way == "ringcast":
+        await with_actor(app, Node(cluster=cluster, discovery=[], store=database))
+    else:
+        await with_sql(app, way, database, int(keys))
+    listener = socket.create_server(("127.0.0.1", 0))
+    server = uvicorn.Server(uvicorn.Config(app, log_level="error", access_log=False, timeout_keep_alive=3600))
+    await asyncio.gather(server.serve([listener]), serve({}, str(listener.getsockname()[1])))
+
+
+if __name__ == "__main__":
+    uvloop.run(main(*sys.argv[1:]))

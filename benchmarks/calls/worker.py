@@ -1,0 +1,86 @@
+"""A measured process: it reads one request from each line of its input, and answers with a line of JSON.
+
+The peers and the earlier commit run this too, so all are timed by the same loop. It imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NoReturn, TypeAlias
+
+IN_FLIGHT = 256
+CENTS = 7
+
+Call: TypeAlias = Callable[[int], Awaitable[object]]
+
+
+@dataclass
+class Load:
+    """Callers that run at once, each with one call at a time.
+
+    Attributes:
+        callers: Each takes an amount of cents.
+        answer: What a call with `CENTS` returns. It is checked first, so that no failure is timed.
+        rate: Calls a second in the last round, which sets the size of the next.
+    """
+
+    callers: Sequence[Call]
+    answer: object = CENTS
+    rate: float = 0.0
+
+    async def run(self, count: int) -> None:
+        """Make `count` calls in all."""
+        amounts = iter(range(count))
+
+        async def work(call: Call) -> None:
+            for cents in amounts:
+                await call(cents)
+
+        began = time.perf_counter()
+        await asyncio.gather(*map(work, self.callers))
+        self.rate = count / (time.perf_counter() - began)
+
+    async def warm_up(self) -> None:
+        """Check each caller's answer, and find the rate."""
+        for call in self.callers:
+            if (answer := await call(CENTS)) != self.answer:
+                raise RuntimeError(f"the answer was {answer!r}, not {self.answer!r}")
+        await self.run(max(4 * len(self.callers), 200))
+
+    async def round(self, seconds: float) -> tuple[int, float]:
+        """Call for about `seconds`. Return the number of calls, and the time that they took."""
+        count = max(int(self.rate * seconds), 4 * len(self.callers))
+        await self.run(count)
+        return count, count / self.rate
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
+async def serve(loads: Mapping[str, Load], address: str = "") -> NoReturn:
+    """Report this process's address, and answer requests. The process ends with its input."""
+    answer: object = address
+    while True:
+        print(json.dumps(answer), flush=True)
+        match json.loads(await asyncio.to_thread(sys.stdin.readline) or "null"):
+            case ["cpu"]:
+                answer = time.process_time()
+            case ["warm up", name]:
+                await loads[name].warm_up()
+                answer = None
+            case ["round", name, seconds]:
+                answer = await loads[name].round(seconds)
+            case ["run", name, count]:
+                await loads[name].run(count)
+                answer = None
+            case _:
+                os._exit(0)

@@ -1,0 +1,1 @@
+"""What does a feature cost? Each module measures one beside the same work without it."""

@@ -1,0 +1,1 @@
+"""What several benchmarks need: child processes, database servers, network namespaces and pages of results."""

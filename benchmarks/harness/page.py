@@ -1,0 +1,24 @@
+"""Implements ``--page``: each command replaces its own section of a Markdown file of results."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+from benchmarks.harness.machine import machine
+
+__all__ = ["put"]
+
+
+def put(page: Path, section: str, text: str, command: list[str]) -> None:
+    """Replace a section, between its two marks, by `text`; on a page that has none, add it at the end."""
+    begin, end = f"<!-- begin {section} -->", f"<!-- end {section} -->"
+    made = f"`python -m benchmarks {shlex.join(command)}` wrote this. {machine()}."
+    body = f"{begin}\n{text.strip()}\n\n{made}\n{end}"
+    old = page.read_text() if page.exists() else "# Benchmark results\n"
+    marked = re.compile(f"{re.escape(begin)}.*?{re.escape(end)}", re.DOTALL)
+    if marked.search(old):
+        page.write_text(marked.sub(lambda _: body, old, count=1))
+    else:
+        page.write_text(f"{old.rstrip()}\n\n{body}\n")
