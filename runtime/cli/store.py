@@ -1,0 +1,189 @@
+"""`ringcast store`: backs up, restores and copies a store. These commands talk to the store, and to no node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import sys
+from collections.abc import Generator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from ringcast.clock import monotonic
+from ringcast.errors import ConfigError, StoreError
+
+from ..durable.file_locks import is_used
+from ..logs.printable import on_lines
+from ..node.options import store_option
+from ..stores.address import redis_url
+from ..stores.backup_file import BackupSource, BackupTarget
+from ..stores.transfer import Source, Tally, Target, refusal, transfer
+from .options import AS_JSON, Option, print_json
+from .tables import print_line
+
+if TYPE_CHECKING:
+    from ..stores.postgresql_transfer import PostgreSQLTransfer
+    from ..stores.redis_transfer import RedisTransfer
+    from ..stores.sqlite_transfer import SQLiteTransfer
+
+_SQLITE = "sqlite:///"
+
+_ON_TERMINAL, _IN_LOG = 0.1, 5.0
+"""Seconds between reports of progress."""
+
+_LENIENT = {"allow_extra_args": True}
+"""Click would quote a surplus argument, which may hold a password. `_refusing` rejects it instead."""
+
+_STORE: Option = click.option(
+    "--store",
+    "address",
+    metavar="ADDRESS",
+    envvar="RINGCAST_STORE",
+    show_envvar=True,
+    help="Address of the store.  [default: the cluster's default SQLite file]",
+)
+_CLUSTER: Option = click.option(
+    "--cluster",
+    envvar="RINGCAST_CLUSTER",
+    show_envvar=True,
+    default="default",
+    show_default=True,
+    help="Name of the cluster whose default store is meant.",
+)
+
+
+@click.group()
+def store() -> None:
+    """Back up or restore the store, or copy it to another."""
+
+
+@store.command(context_settings=_LENIENT)
+@click.argument("file")
+@_STORE
+@_CLUSTER
+@click.option("--overwrite", is_flag=True, help="Replace FILE if it is an earlier backup.")
+@AS_JSON
+def backup(file: str, address: str | None, cluster: str, overwrite: bool, as_json: bool) -> None:
+    """Write a snapshot of the store to FILE, and verify it.
+
+    Nodes may keep running on SQLite and PostgreSQL. Redis is refused while they write.
+    """
+    with _refusing():
+        _run(_store_at(address, cluster), BackupTarget(_path(file), overwrite=overwrite), as_json)
+
+
+@store.command(context_settings=_LENIENT)
+@click.argument("file")
+@_STORE
+@_CLUSTER
+@AS_JSON
+def restore(file: str, address: str | None, cluster: str, as_json: bool) -> None:
+    """Fill an empty store from the backup FILE, and verify it.
+
+    The backup may be of any kind of store. Stop all nodes first.
+    """
+    with _refusing():
+        _run(BackupSource(_path(file)), _store_at(address, cluster), as_json)
+
+
+@store.command(context_settings=_LENIENT)
+@click.argument("source", metavar="FROM")
+@click.argument("target", metavar="TO")
+@AS_JSON
+def copy(source: str, target: str, as_json: bool) -> None:
+    """Copy the store at the address FROM into the empty store at TO, and verify it.
+
+    Each may be SQLite, PostgreSQL or Redis. To move a cluster, stop all its nodes first.
+    """
+    with _refusing():
+        if _run(origin := _store_at(source), _store_at(target), as_json) or _is_open(origin):
+            click.echo(
+                on_lines(
+                    f"Warning: nodes are using {origin.name}, and the copy lacks what they save after its start. To "
+                    "move the cluster, stop them and copy again into an empty store."
+                ),
+                err=True,
+            )
+
+
+@contextlib.contextmanager
+def _refusing() -> Generator[None]:
+    if click.get_current_context().args:
+        raise click.UsageError("too many arguments")
+    try:
+        yield
+    except ConfigError as error:
+        raise click.UsageError(on_lines(str(error))) from None
+    except StoreError as error:
+        raise click.ClickException(on_lines(error.args[0])) from None
+
+
+def _path(file: str) -> Path:
+    if file in ("", "-") or re.match(r"[\w+]+:/|memory:$", file):
+        raise click.UsageError("FILE takes the path of a file; name the store with --store")
+    return Path(file)
+
+
+def _store_at(address: str | None, cluster: str = "") -> SQLiteTransfer | PostgreSQLTransfer | RedisTransfer:
+    """Return the store that a node with this address would use. Drivers are imported only when needed."""
+    found = store_option(address, cluster, is_local=True)
+    name = (found() if callable(found) else found).name
+    if name in ("memory:", f"{_SQLITE}:memory:"):
+        raise click.UsageError(f"{name} exists only inside a node: name an SQLite, PostgreSQL or Redis store")
+    if address is None or name.startswith(_SQLITE):
+        from ..stores.sqlite_transfer import SQLiteTransfer
+
+        return SQLiteTransfer(Path(name.removeprefix(_SQLITE)))
+    if name.startswith("postgresql:"):
+        from ..stores.postgresql_transfer import PostgreSQLTransfer
+
+        return PostgreSQLTransfer(address.strip())
+    from ..stores.redis_transfer import RedisTransfer
+
+    return RedisTransfer(redis_url(address.strip()), name)
+
+
+def _is_open(end: Source | Target) -> bool:
+    """Return whether a node is known to have an SQLite store open."""
+    with contextlib.suppress(OSError):
+        return end.name.startswith(_SQLITE) and is_used(Path(end.name.removeprefix(_SQLITE)))
+    return False
+
+
+def _run(source: Source, target: Target, as_json: bool) -> bool:
+    """Transfer, print the result, and return whether the source has changed meanwhile."""
+    if _is_open(target):  # on a server, the change of the store's id stops such nodes
+        raise refusal(target.name, "is in use, and nothing was written to it: stop its nodes, and name an empty store")
+    began = monotonic()
+    with contextlib.closing(_ProgressLine()) as line:
+        copied, has_changed = asyncio.run(transfer(source, target, line.show))
+    seconds = round(monotonic() - began, 3)
+    if as_json:
+        outcome = {"verified": True, "source_changed": has_changed, "seconds": seconds}
+        print_json({"from": source.name, "to": target.name, **copied.counts, **outcome})
+    else:
+        print_line(f"copied {source.name} to {target.name} and verified it in {seconds:.1f} s ({copied})")
+    return has_changed
+
+
+class _ProgressLine:
+    """Progress on stderr: one line that is rewritten on a terminal, and a line now and then elsewhere."""
+
+    def __init__(self) -> None:
+        self._is_terminal = sys.stderr.isatty()
+        self._step = ""
+        self._next = 0.0
+
+    def show(self, step: str, done: Tally) -> None:
+        if step == self._step and monotonic() < self._next:
+            return
+        self._step, self._next = step, monotonic() + (_ON_TERMINAL if self._is_terminal else _IN_LOG)
+        text = f"{step} ({done})"
+        click.echo(f"\r{text}\x1b[K" if self._is_terminal else text, nl=not self._is_terminal, err=True)
+
+    def close(self) -> None:
+        if self._is_terminal and self._step:
+            click.echo("\r\x1b[K", nl=False, err=True)

@@ -1,0 +1,140 @@
+"""A PostgreSQL store as the source or target of a `transfer`.
+
+One repeatable-read transaction is the snapshot, and does not hold up nodes that write. Nothing depends on session
+settings, so a pooler may be in between.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import uuid
+from collections.abc import AsyncGenerator, Generator
+from typing import Any
+
+from .interfaces import UNFINISHED, require_finished
+from .postgresql_address import PostgreSQLAddress
+from .postgresql_server import FAILURES, PostgreSQLServer
+from .postgresql_tables import DURABLY, prepare, prepare_items
+from .transfer import BATCH, BATCH_BYTES, Batch, Table, no_store, not_empty, refusal, taken_over
+
+__all__ = ["PostgreSQLTransfer"]
+
+_PATIENCE = 3600.0
+"""Seconds for a statement that may walk a whole table."""
+
+_UNHURRIED = "SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0"
+
+_VERSIONS = "SELECT sum(ver) FROM ringcast_state"
+"""Grows with every claim and write."""
+
+_REMEDY = (
+    "name a new database, or stop the nodes and delete its data with "
+    "DROP TABLE IF EXISTS ringcast_state, ringcast_reply, ringcast_item, ringcast_store"
+)
+
+
+class PostgreSQLTransfer:
+    """A `Source` and `Target` in PostgreSQL."""
+
+    def __init__(self, address: str) -> None:
+        """Parse the address without connecting; see `PostgreSQLStore`."""
+        self._server = PostgreSQLServer(PostgreSQLAddress(address))
+        self.name = self._server.address.name
+        self._connection: Any = None
+        self._mark = UNFINISHED + uuid.uuid4().hex
+        self._versions: object = None
+        self._has_items = False
+
+    async def open(self) -> None:
+        """See `Source`."""
+        with self._refusing():
+            self._connection = await self._server.connect()
+            is_there = await self._connection.fetchval("SELECT to_regclass('ringcast_store') IS NOT NULL")
+            found = is_there and await self._connection.fetchval("SELECT id FROM ringcast_store")
+        if not found:
+            raise no_store(self.name)
+        require_finished(self.name, found)
+
+    async def _tables(self) -> list[Table]:
+        """Return the tables that exist. That of items is created when it is first needed."""
+        is_there = "SELECT to_regclass($1) IS NOT NULL"
+        return [table for table in Table if await self._connection.fetchval(is_there, table.value)]
+
+    async def read(self) -> AsyncGenerator[Batch]:
+        """See `Source`."""
+        async with self._transaction("repeatable_read") as connection:
+            self._versions = await connection.fetchval(_VERSIONS, timeout=_PATIENCE)
+            for table in await self._tables():
+                # A cursor is read by count. So records are read in classes of size, the larger the fewer at a time.
+                size = f"coalesce(octet_length({table.content}), 0)"
+                largest = await connection.fetchval(f"SELECT max({size}) FROM {table.value}", timeout=_PATIENCE)
+                query = f"SELECT {', '.join(table.columns)} FROM {table.value} WHERE {size} BETWEEN $1 AND $2"
+                least, most = 0, BATCH_BYTES // BATCH
+                while largest is not None and least <= largest:
+                    cursor = await connection.cursor(query, least, min(most, largest))
+                    while records := await cursor.fetch(max(BATCH_BYTES // most, 1), timeout=_PATIENCE):
+                        yield Batch(table, [tuple(record) for record in records])
+                    least, most = most + 1, most * 16
+
+    async def has_changed(self) -> bool:
+        """See `Source`."""
+        async with self._transaction() as connection:
+            return bool(await connection.fetchval(_VERSIONS, timeout=_PATIENCE) != self._versions)
+
+    async def begin(self) -> None:
+        """See `Target`."""
+        with self._refusing():
+            self._connection = await self._server.connect()
+            await prepare(self._connection, self.name)
+        async with self._transaction() as connection:
+            await connection.execute(f"SELECT {DURABLY}")
+            found: str = await connection.fetchval("SELECT id FROM ringcast_store FOR UPDATE", timeout=_PATIENCE)
+            for table in await self._tables():
+                if found.startswith(UNFINISHED):
+                    await connection.execute(f"DELETE FROM {table.value}", timeout=_PATIENCE)
+                elif await connection.fetchval(f"SELECT EXISTS (SELECT FROM {table.value})", timeout=_PATIENCE):
+                    raise not_empty(self.name, _REMEDY)
+            await connection.execute("UPDATE ringcast_store SET id = $1", self._mark)
+
+    async def write(self, batch: Batch) -> None:
+        """See `Target`."""
+        if batch.table is Table.ITEMS and not self._has_items:
+            with self._refusing():
+                if why := await prepare_items(self._connection):
+                    raise refusal(self.name, f"cannot take the items: {why}")
+            self._has_items = True
+        async with self._transaction() as connection:
+            await self._require_mark()
+            await connection.copy_records_to_table(
+                batch.table.value, records=batch.records, columns=batch.table.columns, timeout=_PATIENCE
+            )
+
+    async def finish(self) -> None:
+        """See `Target`."""
+        async with self._transaction() as connection:
+            await self._require_mark()
+            await connection.execute(f"UPDATE ringcast_store SET id = $1 RETURNING {DURABLY}", uuid.uuid4().hex)
+
+    async def _require_mark(self) -> None:
+        """Check the mark, and keep it from changing until the transaction ends."""
+        if await self._connection.fetchval("SELECT id FROM ringcast_store FOR SHARE", timeout=_PATIENCE) != self._mark:
+            raise taken_over(self.name)
+
+    async def aclose(self) -> None:
+        """See `Source`."""
+        if self._connection is not None:
+            self._connection.terminate()
+
+    @contextlib.asynccontextmanager
+    async def _transaction(self, isolation: str = "read_committed") -> AsyncGenerator[Any]:
+        with self._refusing():
+            async with self._connection.transaction(isolation=isolation):
+                await self._connection.execute(_UNHURRIED)
+                yield self._connection
+
+    @contextlib.contextmanager
+    def _refusing(self) -> Generator[None]:
+        try:
+            yield
+        except FAILURES as error:
+            raise refusal(self.name, f"cannot be used: {str(error) or type(error).__name__}") from error

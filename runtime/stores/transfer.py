@@ -1,0 +1,223 @@
+"""Copy everything that one store or backup file holds into another, and verify the result.
+
+The contents are three tables of plain tuples, the *records*, which travel in batches of bounded size and in no
+particular order. A `Source` reads them from one snapshot. A `Target` is marked as unfinished before its first record,
+and nodes refuse it in that state. When all records are written they are read back, and only if their `Tally` equals the
+source's is the mark removed.
+
+A copy gets a new store id. It parts from its source with the first write, so nodes on the one must not form a cluster
+with nodes on the other, and a node that had the target open before must not go on writing.
+
+References:
+    Clarke et al. "Incremental multiset hash functions". ASIACRYPT 2003: a sum of hashes does not depend on the order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
+from contextlib import aclosing
+from hashlib import blake2b
+from typing import Any, NamedTuple, Protocol, cast
+
+import msgpack
+
+from ringcast.errors import NOT_SENT, StoreError
+
+__all__ = [
+    "BATCH",
+    "BATCH_BYTES",
+    "Batch",
+    "Progress",
+    "Record",
+    "Source",
+    "Table",
+    "Tally",
+    "Target",
+    "in_batches",
+    "no_store",
+    "not_empty",
+    "pack",
+    "refusal",
+    "taken_over",
+    "transfer",
+]
+
+BATCH, BATCH_BYTES = 2000, 4 << 20
+"""A batch ends with the record that reaches this many records or bytes."""
+
+pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]
+
+Record = tuple[Any, ...]
+"""The values of a `Table`'s columns."""
+
+
+class Table(enum.Enum):
+    """A kind of record. The value is the name of its SQL table, and is part of the format of backup files."""
+
+    ROWS = "ringcast_state"
+    REPLIES = "ringcast_reply"
+    ITEMS = "ringcast_item"
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The names of a record's values."""
+        return _COLUMNS[self][0]
+
+    @property
+    def content(self) -> str:
+        """The one column whose values may be large."""
+        return _COLUMNS[self][1]
+
+
+_COLUMNS = {
+    Table.ROWS: (("id", "ver", "lineage", "view", "owner", "op_id", "schema", "payload", "due"), "payload"),
+    Table.REPLIES: (("id", "key", "ver", "reply", "expires"), "reply"),
+    Table.ITEMS: (("id", "key", "value"), "value"),
+}
+
+
+class Batch(NamedTuple):
+    """Some records of one table."""
+
+    table: Table
+    records: Sequence[Record]
+
+
+class Tally:
+    """The number of records in each table, and a digest of them that does not depend on their order."""
+
+    def __init__(self) -> None:
+        """Start with no records."""
+        self.counts = {table.name.lower(): 0 for table in Table}
+        self.digest = 0
+
+    def add(self, batch: Batch) -> None:
+        """Count a batch."""
+        self.counts[batch.table.name.lower()] += len(batch.records)
+        self.digest += sum(int.from_bytes(blake2b(pack(one), digest_size=16).digest()) for one in batch.records)
+
+    def __str__(self) -> str:
+        """Return the counts in words."""
+        return ", ".join(f"{name}: {count:,}" for name, count in self.counts.items())
+
+
+class Source(Protocol):
+    """A store or backup file to read. Every method but `aclose` raises `StoreError` if it fails."""
+
+    name: str
+    """The path, or the address without its password."""
+
+    async def open(self) -> None:
+        """Check that there is a whole store. Nothing is created."""
+        ...
+
+    def read(self) -> AsyncGenerator[Batch]:
+        """Yield all records as of one moment, or raise before the end."""
+        ...
+
+    async def has_changed(self) -> bool:
+        """Return whether a row was claimed or written after the moment that `read` has shown."""
+        ...
+
+    async def aclose(self) -> None:
+        """Release all resources, also after a failed `open`."""
+        ...
+
+
+class Target(Protocol):
+    """A store or backup file to fill. Every method but `aclose` raises `StoreError` if it fails."""
+
+    name: str
+    """The path, or the address without its password."""
+
+    async def begin(self) -> None:
+        """Check that the target is empty and mark it as unfinished. What an unfinished copy has left is deleted."""
+        ...
+
+    async def write(self, batch: Batch) -> None:
+        """Add records, unless another copy has begun meanwhile."""
+        ...
+
+    def read(self) -> AsyncGenerator[Batch]:
+        """Yield the records that the target holds."""
+        ...
+
+    async def finish(self) -> None:
+        """Make the records durable, and remove the mark."""
+        ...
+
+    async def aclose(self) -> None:
+        """Release all resources, also after a failed `begin`."""
+        ...
+
+
+Progress = Callable[[str, Tally], None]
+"""Called after each batch with the step, "copying" or "verifying", and the records of that step so far."""
+
+
+async def transfer(source: Source, target: Target, progress: Progress) -> tuple[Tally, bool]:
+    """Copy a source into an empty target. Return what was copied, and whether the source has changed meanwhile.
+
+    Raises:
+        StoreError: If either is unfit or fails. The target is then as it was, or marked as unfinished.
+    """
+    copied, found = Tally(), Tally()
+    async with aclosing(source), aclosing(target):
+        await source.open()
+        await target.begin()
+        async with aclosing(source.read()) as batches:
+            async for batch in batches:
+                await target.write(batch)
+                copied.add(batch)
+                progress("copying", copied)
+                await asyncio.sleep(0)  # files never yield to the loop, which delivers Ctrl-C
+        async with aclosing(target.read()) as batches:
+            async for batch in batches:
+                found.add(batch)
+                progress("verifying", found)
+                await asyncio.sleep(0)
+        if (found.counts, found.digest) != (copied.counts, copied.digest):
+            raise refusal(
+                target.name,
+                f"does not hold what was written to it (written: {copied}; found: {found}; their contents differ). "
+                "Make sure that nothing else uses it and that it evicts nothing, and run the command again",
+            )
+        has_changed = await source.has_changed()
+        await target.finish()
+    return copied, has_changed
+
+
+def in_batches(table: Table, records: Iterable[Record]) -> Iterator[Batch]:
+    """Group records into batches."""
+    content, size = table.columns.index(table.content), 0
+    batch: list[Record] = []
+    for record in records:
+        batch.append(record)
+        size += len(record[content] or b"")
+        if len(batch) == BATCH or size >= BATCH_BYTES:
+            yield Batch(table, batch)
+            batch, size = [], 0
+    if batch:
+        yield Batch(table, batch)
+
+
+def refusal(name: str, why: str) -> StoreError:
+    """Return the error for a source or target, with the rest of a sentence that begins with its name."""
+    return StoreError(f"{name} {why}", certainty=NOT_SENT)
+
+
+def no_store(name: str) -> StoreError:
+    """Return the error for a source that no node has ever opened."""
+    return refusal(name, "holds no ringcast store: give the address that the nodes use")
+
+
+def not_empty(name: str, remedy: str) -> StoreError:
+    """Return the error for a target that holds records."""
+    return refusal(name, f"is not empty, and nothing was written to it: {remedy}")
+
+
+def taken_over(name: str) -> StoreError:
+    """Return the error for a target that no longer has this copy's mark."""
+    return refusal(name, "was emptied, or taken over by another copy or restore: run one at a time")
