@@ -60,11 +60,12 @@ format: $(VENV)/dev
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: $(VENV)/runtime
+bench: $(VENV)/dev
+	-$(BIN)/python -m benchmarks peers
 	$(BIN)/python -m benchmarks $(ARGS)
 
-peers: $(VENV)/runtime
-	$(BIN)/python -m benchmarks.peers $(ARGS)
+peers: $(VENV)/dev
+	$(BIN)/python -m benchmarks peers
 
 hostile: $(VENV)/dev
 	$(BIN)/python -m benchmarks.hostile $(ARGS)

@@ -1,4 +1,4 @@
-"""What does a blocking call cost beside the async client's? ``python -m benchmarks.blocking_calls``.
+"""What does a blocking call cost beside the async client's? ``python -m benchmarks.costs.blocking``.
 
 A node runs in another process. Both clients ask the same actor over TLS, one call at a time, in alternating rounds, and
 each figure is the median of the rounds' medians. The async client runs on uvloop, the faster loop. The goal is a ratio
@@ -93,7 +93,7 @@ def main() -> int:
         uvloop.run(serve(options.serve))
         return 0
     cluster = f"blocking-calls-{os.getpid()}"
-    command = [sys.executable, "-m", "benchmarks.blocking_calls", "--serve", cluster]
+    command = [sys.executable, "-m", "benchmarks.costs.blocking", "--serve", cluster]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node:
         assert node.stdout is not None
         awaited, blocking = compare(node.stdout.readline().strip(), cluster, options.rounds, options.calls)

@@ -1,6 +1,6 @@
 """What stored collections and sent messages cost, as ratios within one run.
 
-    python -m benchmarks.durable_growth [--store sqlite|postgresql|ADDRESS] [--items 1000000] [--rounds 15]
+    python -m benchmarks.growth.durable [--store sqlite|postgresql|ADDRESS] [--items 1000000] [--rounds 15]
 
 Each pair of operations runs in alternating short rounds on one node, and the best round of each counts, so a busy
 machine disturbs the ratios little. Times are elapsed times, including the store's.
