@@ -7,12 +7,8 @@ Expect a progress bar, a node that is killed when 40 % is done, and a report tha
 under a minute. The first line is the address of the dashboard. With ``--watch`` the demo goes on
 until Ctrl-C, and kills and replaces a node every 20 seconds.
 
-`FileCounter` reads some modules and sends what it found to the shards, each of which keeps the
-counts of its part of all identifiers. Shards are durable: a merge is saved before it is
-answered, and the shards of a killed node go on elsewhere with what was saved. Each merge carries
-an idempotency key: one that was saved and whose answer was lost with a node is asked again,
-answered from the store, and not run again. This process calls and hosts nothing; the actors run
-in child processes that find each other by zeroconf, and share one SQLite file.
+The actors are in demo/actors.py, which is the file to read first. This one calls them, kills nodes and checks the
+result. It hosts nothing: the actors run in child processes that find each other by zeroconf, and share one SQLite file.
 """
 
 from __future__ import annotations
@@ -23,7 +19,6 @@ import contextlib
 import itertools
 import json
 import os
-import platform
 import random
 import statistics
 import sys
@@ -31,22 +26,23 @@ import sysconfig
 import tempfile
 import threading
 import time
-import tokenize
-import zlib
 from collections import Counter
-from collections.abc import AsyncGenerator, Iterable
-from dataclasses import asdict, dataclass, field
-from keyword import iskeyword
+from collections.abc import AsyncGenerator
+from dataclasses import asdict
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
 
-from ringcast import Actor, CallError, ConfigError, DurableActor, Node, StoreError, handler, run, using
+from ringcast import CallError, ConfigError, Node, StoreError, run
 
-SHARDS = 32
+sys.path.append(str(Path(__file__).resolve().parent.parent))  # a script finds only its own folder
+
+from examples.demo.actors import SHARDS, SKIPPED, FileCounter, Shard, Tally, identifiers
+from examples.demo.processes import Child, node_processes, start
+from examples.demo.report import Report, show
+
 BATCH = 16
 """Modules that are counted by one call: each merge saves its shard."""
 IN_FLIGHT = 8
@@ -61,80 +57,6 @@ LIMIT = 120.0
 """Seconds after which the census gives up; it takes about a fifth of that."""
 WATCH_STEP = 10.0
 """With ``--watch``, the seconds before a node is killed, and before it is replaced."""
-SKIPPED = "."
-"""Stands in the counts for a file that is not Python in a known encoding; no identifier is a dot."""
-
-
-# ---- the actors, which run in the child processes
-
-
-class FileCounter(Actor, idle_after=10.0):
-    """Reads modules; its key is the number of their batch."""
-
-    async def count(self, paths: list[str]) -> int:
-        """Merge the modules' counts into the shards; return the process that did it."""
-        found: list[dict[str, int]] = [{} for _ in range(SHARDS)]
-        counts: Counter[str] = Counter()
-        for path in paths:
-            counts.update(identifiers([path]))
-            await asyncio.sleep(0)  # a file takes some 10 ms, and others wait for this node
-        for name, n in counts.items():
-            found[shard_of(name)][name] = n
-        key = f"batch {self.context.key}"
-        shards = [using(self.context.ref(Shard, i), idempotency_key=key) for i in range(SHARDS)]
-        await asyncio.gather(*[shard.merge(part) for shard, part in zip(shards, found, strict=True)])
-        return os.getpid()
-
-    @handler(read_only=True)
-    async def process(self) -> int:
-        return os.getpid()
-
-
-@dataclass
-class Tally:
-    """A shard's state."""
-
-    counts: dict[str, int] = field(default_factory=dict[str, int])
-    merges: int = 0
-    activations: int = 0
-
-
-class Shard(DurableActor[Tally], name="census.Shard", idle_after=None):
-    """Keeps the counts of the identifiers whose hash is its key."""
-
-    async def on_start(self) -> None:
-        self.state.activations += 1
-
-    async def merge(self, counts: dict[str, int]) -> None:
-        """Add a batch's counts. That it is done once, however often it is asked, is the runtime's work."""
-        for name, n in counts.items():
-            self.state.counts[name] = self.state.counts.get(name, 0) + n
-        self.state.merges += 1
-
-    @handler(read_only=True)
-    async def process(self) -> int:
-        return os.getpid()
-
-    @handler(read_only=True)
-    async def tally(self) -> Tally:
-        return self.state
-
-
-def shard_of(name: str) -> int:
-    return zlib.crc32(name.encode()) % SHARDS  # `hash` differs from process to process
-
-
-def identifiers(paths: Iterable[str]) -> Counter[str]:
-    """Count the identifiers of files; one that cannot be decoded or tokenized counts as `SKIPPED`."""
-    counts: Counter[str] = Counter()
-    for path in paths:
-        try:
-            with tokenize.open(path) as file:
-                tokens = list(tokenize.generate_tokens(file.readline))
-            counts.update(t.string for t in tokens if t.type == tokenize.NAME and not iskeyword(t.string))
-        except (SyntaxError, UnicodeDecodeError, tokenize.TokenError):
-            counts[SKIPPED] += 1
-    return counts
 
 
 def standard_library(limit: int | None) -> list[str]:
@@ -165,106 +87,17 @@ def end_with_driver() -> None:
 
 def count_alone(limit: int | None) -> None:
     """Count in a single process, with no ringcast."""
-    json.dump(identifiers(standard_library(limit)), sys.stdout)
-
-
-@dataclass
-class Child:
-    """A node process."""
-
-    process: asyncio.subprocess.Process
-    node: str = ""
-    files: int = 0
-    killed_after: float | None = None
-
-    async def line(self) -> str:
-        assert self.process.stdout
-        line = (await self.process.stdout.readline()).decode().strip()
-        if not line:
-            raise RuntimeError("a node process ended before it was ready")
-        return line
-
-    async def replays(self) -> int:
-        """Return how many calls the node has answered from the store; 0 of one that was killed."""
-        if self.killed_after is not None:
-            return 0
-        assert self.process.stdin
-        self.process.stdin.write(b"how many?\n")
-        return int(await self.line())
-
-    async def end(self) -> None:
-        assert self.process.stdin
-        self.process.stdin.close()
-        try:
-            await asyncio.wait_for(self.process.wait(), 5)
-        except TimeoutError:
-            self.process.kill()
-            await self.process.wait()
-
-
-async def start(*arguments: str, log: IO[bytes]) -> asyncio.subprocess.Process:
-    pipe = asyncio.subprocess.PIPE
-    command = [sys.executable, __file__, *arguments]
-    return await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=log, start_new_session=True)
-
-
-@contextlib.asynccontextmanager
-async def node_processes(n: int, cluster: str, store: str, log: IO[bytes]) -> AsyncGenerator[list[Child]]:
-    """Start the nodes; they have run their imports, and are joining, when the block begins."""
-    children: list[Child] = []
-    try:
-        for _ in range(n):
-            children.append(Child(await start("--node", cluster, "--store", store, log=log)))
-        await asyncio.gather(*[child.line() for child in children])
-        yield children
-    finally:
-        await asyncio.gather(*[child.end() for child in children])
+    json.dump(Counter(name for path in standard_library(limit) for name in identifiers(path)), sys.stdout)
 
 
 # ---- the driver
-
-
-@dataclass
-class Report:
-    """The results of the census; durations are seconds.
-
-    `found_each_other_after` counts from when all processes had started and began to join, the
-    pauses from the kill to the first answer of a key that the killed node owned, `seconds` all
-    that lies between the first file and the last shard. `messages` are asks that were answered.
-    Each activation of a shard claims its row; those after its first are restarts. `replays` are
-    merges that had been saved and were asked again: answered from the store.
-    """
-
-    python: str = platform.python_version()
-    nodes: int = 0
-    found_each_other_after: float = 0.0
-    files: int = 0
-    files_skipped: int = 0
-    identifiers: int = 0
-    different: int = 0
-    most_used: dict[str, int] = field(default_factory=dict[str, int])
-    seconds: float = 0.0
-    messages: int = 0
-    messages_per_second: int = 0
-    calls_failed: int = 0
-    work: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
-    keys_probed: int = 0
-    pause_longest: float | None = None
-    pause_median: float | None = None
-    shards: int = SHARDS
-    claims: int = 0
-    restarts: int = 0
-    merges: int = 0
-    replays: int = 0
-    view: int = 0
-    exact_match: bool = False
 
 
 async def pause_of(ref: Shard | FileCounter, since: float) -> float:
     """Return how long after `since` the actor answers again."""
     while True:
         try:
-            await ref.process()
+            await ref.ping()
             return time.perf_counter() - since
         except (CallError, StoreError):
             await asyncio.sleep(RETRY)
@@ -435,33 +268,6 @@ async def census(nodes: int, kill: int, limit: int | None, console: Console, log
     driver.report.found_each_other_after = round(found, 3)
     driver.report.exact_match = counts == expected
     return driver.report
-
-
-def show(report: Report, console: Console) -> None:
-    table = Table.grid(padding=(0, 2))
-    table.add_column(justify="right", style="bold")
-    table.add_column()
-    skipped = f", {report.files_skipped} of which are not valid Python" if report.files_skipped else ""
-    found = f"{report.nodes} found each other in {report.found_each_other_after:.2f} s"
-    table.add_row("nodes", f"{found}; view {report.view} at the end")
-    table.add_row("files", f"{report.files:,} of Python {report.python}'s library{skipped}")
-    table.add_row("identifiers", f"{report.identifiers:,}, {report.different:,} different")
-    table.add_row("most used", ", ".join(f"{name} {n:,}" for name, n in report.most_used.items()))
-    rate = f"{report.messages:,} in {report.seconds:.1f} s, {report.messages_per_second:,} a second"
-    table.add_row("messages", f"{rate}, each with its answer")
-    for child in report.work:
-        killed = child["killed_after"]
-        end = "" if killed is None else f", [red]killed after {killed:.1f} s[/red]"
-        table.add_row("work", f"{child['files']:,} files on node {child['node']}{end}")
-    if report.pause_longest is not None:
-        pause = f"longest {report.pause_longest:.2f} s, median {report.pause_median:.2f} s"
-        table.add_row("pause", f"{pause}, at {report.keys_probed} keys of what was killed")
-    table.add_row("failed calls", f"{report.calls_failed:,}, each tried again" if report.calls_failed else "none")
-    saved = f"{report.merges:,} merges saved by {report.shards} durable actors"
-    again = f"{report.claims} claims, {report.restarts} restarts elsewhere, {report.replays:,} keys replayed"
-    table.add_row("durable", f"{saved}; {again}")
-    table.add_row("exact match", "[green]yes[/green]" if report.exact_match else "[red]no[/red]")
-    console.print(table)
 
 
 def main() -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 import signal
 import subprocess
@@ -103,15 +102,15 @@ sys.exit(census.main())
     assert done.stdout.split()[-3:] == ["exact", "match", "no"]
 
 
-def test_files_that_do_not_tokenize_are_counted_consistently(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(EXAMPLES)  # pyright: ignore[reportUnknownMemberType]
-    demo = importlib.import_module("census")
+def test_files_that_do_not_tokenize_are_counted_consistently(tmp_path: Path) -> None:
+    from examples.demo import actors as demo  # imported late, or every node of this process would host them
+
     good, bad, odd = tmp_path / "good.py", tmp_path / "bad.py", tmp_path / "odd.py"
     good.write_text("def f(x):\n    return x + größe  # not\n")
     bad.write_text("x = '''\n")
     odd.write_bytes(b"# coding: nothing\nx = 1\n")
-    assert demo.identifiers([str(good)]) == Counter({"x": 2, "f": 1, "größe": 1})
-    assert demo.identifiers([str(bad), str(odd)]) == Counter({demo.SKIPPED: 2})
+    assert Counter(demo.identifiers(str(good))) == Counter({"x": 2, "f": 1, "größe": 1})
+    assert demo.identifiers(str(bad)) == demo.identifiers(str(odd)) == [demo.SKIPPED]
     assert demo.shard_of("größe") == 9  # in every process
 
 
