@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 from click.testing import CliRunner
 from openapi_spec_validator import OpenAPIV31SpecValidator
@@ -44,16 +45,18 @@ def check_generated_client(document: object, url: str, folder: Path) -> None:
     assert python(folder, "-c", GENERATED_CALLS, url).splitlines() == ["3", "no saffron", "['a', 'b'] 1 None"]
 
 
-def test_the_tutorials_test_passes_against_a_gateway_alone(tmp_path: Path) -> None:
+def test_the_tutorials_cart_is_served_by_a_gateway_alone(tmp_path: Path) -> None:
     for block in blocks(DOCS / "guides/tutorial.md"):
         if block.language == "python":
             Session(tmp_path).save(block)
-    errors = ["--error=auctions:UnknownAuction=404", "--error=auctions:Refused=409"]
-    check = "import httpx, sys, test_service as t; t.check_bids(httpx.Client(base_url=sys.argv[1], timeout=60))"
     with Commands(tmp_path) as commands:
-        node = commands.start("up", "auctions", "mails", "--alone")
-        gateway = commands.start("gateway", "auctions", "--http=127.0.0.1:0", f"--seed={node['address']}", *errors)
-        python(tmp_path, "-c", check, gateway["url"])
+        node = commands.start("up", "carts", "--alone")
+        gateway = commands.start("gateway", "carts", "--http=127.0.0.1:0", f"--seed={node['address']}")
+        with httpx.Client(base_url=gateway["url"], timeout=60, trust_env=False) as web:
+            assert web.post("Cart/ann/add", json={"item": "tea"}).json() == ["tea"]
+            assert web.post("Cart/ann/empty", json={"paid": ["tea"]}).status_code == 404  # it is not exposed
+            assert web.post("Cart/ann/add", json={"item": 5}).status_code == 422
+            assert web.post("Cart/ann/add", json={"item": "jam"}).json() == ["tea", "jam"]
 
 
 @pytest.mark.parametrize("role", ["member", "client"])

@@ -1,0 +1,151 @@
+"""The tutorial's shell commands print what their comments say. `tests/test_docs.py` runs its console blocks."""
+
+import contextlib
+import json
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.servers import NoServer, free_port, postgresql_server, program
+from tests.test_docs import DOCS, LIMIT, Block, Session, blocks, fits
+
+pytestmark = pytest.mark.slow
+
+PAGE = blocks(DOCS / "guides/tutorial.md")
+SECOND_MACHINE = next(i for i, block in enumerate(PAGE) if block.text.startswith("ringcast secret new"))
+
+
+def wait_until(condition: Callable[[], bool], explain: Callable[[], str]) -> None:
+    end = time.monotonic() + LIMIT
+    while not condition():
+        assert time.monotonic() < end, explain()
+        time.sleep(0.05)
+
+
+class Terminal(contextlib.ExitStack):
+    """A reader's shell, which stays on the loopback and has a port of its own."""
+
+    def __init__(self, folder: Path, cluster: str, database: str = "") -> None:
+        super().__init__()
+        self._session = Session(folder)
+        self._session.environment |= {
+            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+            "XDG_DATA_HOME": str(folder / "data"),
+            "no_proxy": "*",
+        }
+        port = free_port()
+        self._instead = {
+            "localhost:8000": f"127.0.0.1:{port}",
+            "--port 8000": f"--port {port}",
+            "0.0.0.0:7400-7419": "127.0.0.1:0",
+            "RINGCAST_CLUSTER=shop": f"RINGCAST_CLUSTER={cluster}",
+            "cluster shop": f"cluster {cluster}",
+            "postgresql://shop@db.example/shop": database,
+        }
+        self._jobs: list[subprocess.Popen[bytes]] = []
+        self._printed = ""
+        self.killed: list[int] = []
+
+    def follow(self, block: Block) -> None:
+        if block.language == "python":
+            self._session.save(block)
+        elif block.language == "sh":
+            for line in block.text.splitlines():
+                self.enter(line)
+
+    def enter(self, line: str) -> None:
+        for shown, used in self._instead.items():
+            line = line.replace(shown, used)
+        command, _, expected = (part.strip() for part in line.partition(" # "))
+        match shlex.split(command):
+            case ["export", *variables]:
+                for variable in variables:
+                    name, _, value = variable.partition("=")
+                    self._session.environment[name] = value
+            case ["kill", "-9", "PID"]:
+                self.killed.append(json.loads(self._printed)["pid"])
+                os.kill(self.killed[-1], signal.SIGKILL)
+            case ["kill", *numbers, "&&", "wait"]:
+                jobs, self._jobs = self._jobs, []
+                for number in numbers:
+                    jobs[int(number.removeprefix("%")) - 1].terminate()
+                assert {job.wait(LIMIT) for job in jobs} <= {0, -signal.SIGTERM}  # uvicorn raises the signal again
+            case [*words, "&"]:
+                self._start(words, expected)
+            case ["curl", "-X", *_] | ["ringcast", "secret", *_]:  # these change something, so they get one try
+                assert self._prints(command, expected or "…"), f"$ {command}\n{self._printed}"
+            case _:
+                wait_until(lambda: self._prints(command, expected), lambda: f"$ {command}\n{self._printed}")
+
+    def _prints(self, command: str, expected: str) -> bool:
+        folder, environment = self._session.folder, self._session.environment
+        done = subprocess.run(
+            shlex.split(command), cwd=folder, env=environment, capture_output=True, text=True, timeout=LIMIT
+        )
+        self._printed = done.stdout if done.returncode == 0 else done.stdout + done.stderr
+        return done.returncode == 0 and fits(expected, done.stdout)
+
+    def _start(self, words: list[str], expected: str) -> None:
+        """Start a job, and wait until each of its workers has printed what is expected."""
+        folder, environment = self._session.folder, self._session.environment
+        log = folder / f"{uuid.uuid4().hex}.log"
+        with log.open("wb") as file:
+            job = subprocess.Popen(words, cwd=folder, env=environment, stdout=file, stderr=file, start_new_session=True)
+        self.callback(self._end, job)
+        self._jobs.append(job)
+        workers = int(words[words.index("--workers") + 1]) if "--workers" in words else 1
+        wait_until(lambda: log.read_text().count(expected.removeprefix("…")) >= workers, log.read_text)
+
+    @staticmethod
+    def _end(job: subprocess.Popen[bytes]) -> None:
+        if job.poll() is None:
+            os.killpg(job.pid, signal.SIGKILL)
+        job.wait()
+
+
+@pytest.fixture(autouse=True)
+def _curl() -> None:
+    try:
+        program("curl")
+    except NoServer as error:
+        pytest.skip(str(error))
+
+
+@pytest.fixture
+def database() -> Iterator[str]:
+    try:
+        with postgresql_server() as server:
+            yield server.address
+    except NoServer as error:
+        pytest.skip(str(error))
+
+
+def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tmp_path: Path) -> None:
+    with Terminal(tmp_path, f"shop-{uuid.uuid4().hex[:8]}") as terminal:
+        for block in PAGE[:SECOND_MACHINE]:
+            terminal.follow(block)
+        assert len(terminal.killed) == 1
+
+
+def test_a_cart_that_is_filled_on_one_machine_is_seen_on_the_other(tmp_path: Path, database: str) -> None:
+    secret, start, use = PAGE[SECOND_MACHINE:]
+    cluster = f"shop-{uuid.uuid4().hex[:8]}"
+    with Terminal(tmp_path, cluster, database) as one, Terminal(tmp_path, cluster, database) as other:
+        for block in PAGE:
+            if block.language == "python":
+                one.follow(block)
+        one.follow(secret)
+        one.follow(start)
+        other.follow(start)
+        *on_one, on_the_other = use.text.splitlines()
+        for line in on_one:
+            one.enter(line)
+        other.enter(on_the_other)
