@@ -128,7 +128,7 @@ class Caller(Protocol):
 class ActorRef:
     """Base class of all refs at run time. Refs to the same actor are equal and have the same hash."""
 
-    __slots__ = ("__weakref__", "_caller", "_hash", "_key", "_node", "_options", "_route", "_type_name")
+    __slots__ = ("__weakref__", "_caller", "_hash", "_key", "_node", "_options", "_route", "_type_name", "_using")
 
     _actor_type: ClassVar[ActorType | None] = None
     _caller: Caller
@@ -137,6 +137,8 @@ class ActorRef:
     _options: CallOptions | None
     _route: Any
     _type_name: str
+    _using: tuple[object, ActorRef] | None
+    """The arguments and the result of the latest `using` on this ref."""
 
     def __init__(
         self, caller: Caller, type_name: str, key: Any, node: str | None, options: CallOptions | None = None
@@ -147,7 +149,7 @@ class ActorRef:
         self._key = key
         self._node = node
         self._options = options
-        self._route = None
+        self._route = self._using = None
         self._hash = hash((type_name, key))
 
     def __hash__(self) -> int:

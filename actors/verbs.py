@@ -88,6 +88,9 @@ def using(
         ConfigError: If `timeout` is not a positive number, or the key is not a str of at most 1,024 characters.
     """
     actor = require_ref(ref, "using")
+    asked, last = (timeout, detached, idempotency_key), actor._using
+    if last is not None and last[0] == asked:  # `using(ref, timeout=5).add(1)` in a loop keeps its route
+        return cast(T, last[1])
     limit = checked_timeout(timeout)
     if idempotency_key is not None and (not isinstance(idempotency_key, str) or len(idempotency_key) > 1024):
         raise ConfigError(f"using(idempotency_key={idempotency_key!r:.60}): it takes a str of at most 1,024 characters")
@@ -98,6 +101,8 @@ def using(
         before.idempotency_key if idempotency_key is None else idempotency_key,
     )
     copy = type(actor)(actor._caller, actor._type_name, actor._key, actor._node, options)
+    copy._route = actor._route or (last and last[1]._route)
+    actor._using = asked, copy
     return cast(T, copy)
 
 

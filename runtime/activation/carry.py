@@ -27,6 +27,7 @@ FIELD_MAX = 1024
 """Maximum characters in a trace field."""
 
 _UNSET: Any = object()
+_TEXT = frozenset({str})
 _IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
 
 
@@ -50,6 +51,8 @@ class Carry:
         """Carry `variables`, whose values `codec` packs."""
         self._variables = {variable.name: variable for variable in variables}
         self._codec = codec
+        self._sent: tuple[dict[str, Any], str] = {}, ""
+        """The last values that were all text, and their end of a trace field: a request makes many calls."""
         self._last: tuple[str, dict[str, Any]] = "", {}
         """The last text that was decoded, and its values, if they are immutable."""
 
@@ -66,6 +69,13 @@ class Carry:
         name, values = trace.partition(MARK)[0] if trace else "", self.values()
         if not values:
             return name or None
+        is_text = _TEXT.issuperset(map(type, values.values()))
+        tail = self._sent[1] if is_text and values == self._sent[0] else MARK + self._encoded(values)
+        if is_text:
+            self._sent = values, tail
+        return (name if len(name) + len(tail) <= FIELD_MAX else name.partition(" ")[0][:64]) + tail
+
+    def _encoded(self, values: dict[str, Any]) -> str:
         try:
             packed = self._codec.pack(values)
         except CodecError:
@@ -75,8 +85,7 @@ class Carry:
                 f"the carried variables ({', '.join(values)}) take {len(packed)} bytes; the most is {CARRIED_MAX}: "
                 f"carry an id, and pass the rest as an argument"
             )
-        tail = MARK + packed.decode("latin-1")
-        return (name if len(name) + len(tail) <= FIELD_MAX else name.partition(" ")[0][:64]) + tail
+        return packed.decode("latin-1")
 
     def around(self, invoke: Invoke) -> Invoke:
         """Return `invoke`, with a message's variables set for as long as its handler runs."""

@@ -569,7 +569,7 @@ class Codec(Decoder):
             else:
                 data = pack(parts)
                 may_have_bytes = _BIN_8 in data or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data))
-                if may_have_bytes and has_view(parts):
+                if may_have_bytes and type(parts) is not bytes and has_view(parts):
                     self._defined.clear()  # the discarded bytes may have held a definition
                     data = pack(self._plain(parts))
         finally:

@@ -304,6 +304,9 @@ class Link(Outbound):
                     chain = self.weigh(()) if self._size else account.light
                     account.add(chain.weight)
                     cell.accept_remote((message, frame[4:], None, None, 0, _FOREVER, chain, None), self)
+            elif code == wire.REQUEST_X or code == wire.TELL_X:
+                kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]
+                self.incoming.message(self, kind, message, frame)
             else:
                 self._receive_other(code, frame)
 
@@ -392,9 +395,6 @@ class Link(Outbound):
     def _receive_other(self, code: int, frame: list[Any]) -> None:
         calls = self.router.calls
         match code:
-            case wire.REQUEST_X | wire.TELL_X:
-                kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]
-                self.incoming.message(self, kind, message, frame)
             case wire.GRANT:
                 self._is_granted = True
                 kind, _ = self.messages[frame[1]]
