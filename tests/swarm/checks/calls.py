@@ -6,7 +6,7 @@ import itertools
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from ringcast import ActorStopped, CallError, CallTimeout, NodeStopped
+from ringcast import ActorStopped, CallError, CallTimeout, MailboxFull, NodeStopped
 
 from ..record import Call, Name, record
 from ..switches import HARSH
@@ -80,7 +80,15 @@ def order() -> Iterator[Violation]:
     sent: defaultdict[tuple[str, Name], list[Call]] = defaultdict(list)
     clients_change_nodes = record.had("reset", "leave", "block", *HARSH)
     for call in record.calls.values():
-        if call.runs and call.tries == 1 and not (clients_change_nodes and call.sender.startswith("client")):
+        # After a connection has ended, ringcast repeats some asks. If a mailbox dropped the first attempt, what has run
+        # is the second, which was sent later.
+        was_dropped = isinstance(call.outcome, MailboxFull) and not call.is_refused
+        if (
+            call.runs
+            and call.tries == 1
+            and not was_dropped
+            and not (clients_change_nodes and call.sender.startswith("client"))
+        ):
             sent[call.sender, call.target].append(call)
     for calls in sent.values():
         for first, second in itertools.pairwise(calls):
