@@ -13,7 +13,7 @@ from pathlib import Path
 
 from sphinx.cmd.build import build_main
 
-from .reference import ROOT, pages
+from .reference_pages import ROOT, pages
 
 
 def copy_with_links(file: Path, source: Path) -> None:

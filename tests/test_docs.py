@@ -21,7 +21,7 @@ import click
 import pytest
 
 import ringcast
-from docs import reference
+from docs import reference_pages
 from ringcast import Actor, Certificates, Client, Node, NodeConfig, Seeds
 from ringcast.discovery.messages.codec import Rejected
 from ringcast.discovery.transport.seal import Unopened
@@ -182,7 +182,7 @@ def test_every_variable_is_described() -> None:
 
 
 def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -> None:
-    pages = reference.pages({})
+    pages = reference_pages.pages({})
     assert set(ringcast.__all__) <= set(re.findall(r":: (?:ringcast\.)?(\w+)\n", "".join(pages.values())))
     assert set(re.findall(r"``ringcast_(\w+)``", pages["Metrics"])) == METRICS.keys()
     assert "node has joined\n     - info\n     - ``" in pages["Log events"]

@@ -31,6 +31,7 @@ from .restart import restart
 from .secret import secret
 from .state import state
 from .status import status
+from .store import store
 from .tables import print_line, show
 from .tasks import tasks
 from .top import top
@@ -64,6 +65,7 @@ cli.add_command(plan)
 cli.add_command(tree)
 cli.add_command(restart)
 cli.add_command(queue)
+cli.add_command(store)
 
 
 @cli.command()
