@@ -48,6 +48,10 @@ LINE_MAX = 10_000
 MESSAGES_MAX, BYTES_MAX = 100_000, 64 << 20
 """The most messages of one sender, and their bytes, including those that are put aside. All are kept in memory."""
 
+HEADROOM = 1.25
+"""The factor on these limits for the handler of a sent message. Without it, callers could fill an outbox whose messages
+each send another, to the actor itself or back and forth, and none of them could ever take effect."""
+
 TRIES = 8
 """How often a handler may raise before its message is put aside."""
 
@@ -55,7 +59,7 @@ BATCH, BATCH_BYTES = 64, 1 << 20
 """The messages, and their bytes, at which one call to the target's node is full."""
 
 _COUNT_BITS = 17
-"""The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX`."""
+"""The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX` with `HEADROOM`."""
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 5.0
 
@@ -197,6 +201,8 @@ class Outbox:
 
         if (why := _why_unfit(ref, message, args, kwargs)) is not None:
             raise TypeError(refusal(why))
+        if not (self._stored or self._staged or cell.store.is_readable(cell.row)):  # no node could wake the sender
+            raise TypeError(refusal("the sender's key is too long for that; use a digest of it"))
         codec, limit = cell.store.codec, cell.store.max_state_bytes
         try:
             packed = codec.pack([list(args), kwargs, ref._key])
@@ -212,10 +218,12 @@ class Outbox:
         self._add(os.urandom(16).hex(), target, message.name, packed)
 
     def _why_full(self, target: Name, size: int) -> str | None:
-        if len(self._lines.get(target, ())) + self._added.get(target, 0) >= LINE_MAX:
-            return f"its outbox is full, with {LINE_MAX} messages for that target"
+        actor = self._cell.actor
+        room = 1 if actor is None or actor.context.message_id is None else HEADROOM
+        if (count := len(self._lines.get(target, ())) + self._added.get(target, 0)) >= LINE_MAX * room:
+            return f"its outbox is full, with {count} messages for that target"
         count = len(self._stored) + self._added_count
-        if count >= MESSAGES_MAX or (count and self._bytes + self._added_bytes + size > BYTES_MAX):
+        if count >= MESSAGES_MAX * room or (count and self._bytes + self._added_bytes + size > BYTES_MAX * room):
             return f"its outbox is full, with {count} messages of {self._bytes + self._added_bytes} bytes"
         return None
 

@@ -204,7 +204,9 @@ class RowItems:
 
     async def _page(self, after: str, until: str, largest: int, most: int = PAGE) -> tuple[list[Item], bool]:
         """Return the first stored items of a range, and whether there are no more."""
-        size = max(min(most, PAGE, PAGE_BYTES // largest), 1)
+        # The store reads on past `until`, into collections whose items may be larger.
+        following = (extent.largest for extent in self.committed.values() if extent.prefix > after)
+        size = max(min(most, PAGE, PAGE_BYTES // max([largest, *following])), 1)
         page = [item for item in await self._store.items(self._row, after, size) if item[0] <= until]
         return page, len(page) < size or page[-1][0] == until
 

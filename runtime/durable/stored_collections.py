@@ -237,7 +237,8 @@ class _Dict(_Collection, StoredDict[K, V]):
     def items(self, after: K | None = None) -> AsyncIterator[tuple[K, V]]:
         position, extent = "" if after is None else self._position(after), self._extent()
         start, until = ("", "") if extent is None else (extent.prefix + position, extent.bound)
-        found = self._cell.open_items().between(start, until, extent.largest if extent else 1, self._is_own)
+        largest, most = (1, 1) if extent is None else (extent.largest, extent.size + 1)
+        found = self._cell.open_items().between(start, until, largest, self._is_own, most)
 
         def decode(item: Item) -> tuple[K, V]:
             try:
