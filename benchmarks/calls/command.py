@@ -1,7 +1,8 @@
 """Time the calls that applications make, each beside its baseline and its goal: ``python -m benchmarks calls``.
 
-The works that are compared take turns in short rounds, and each figure is the median of its rounds. The exit code is 1
-if a measurement fails. A missed goal, or a peer that is not installed, shows only in the table.
+The works that are compared take turns in short rounds. Each figure is the median of its rounds, and each ratio the
+median of the rounds' ratios. The exit code is 1 if a measurement fails. A missed goal, or a peer that is not installed,
+shows only in the table.
 """
 
 from __future__ import annotations
@@ -20,15 +21,15 @@ from benchmarks.harness.machine import machine
 from ringcast import __version__
 
 from .peers import PEERS
-from .rows import LEGEND, ROWS, Cost, Work, for_users, shown_to_users
+from .rows import LEGEND, ROWS, Cost, Costs, Work, for_users, shown_to_users
 from .stage import Stage
 
 HEADS = ["row", "ringcast", "beside", "ratio", "goal", "met"]
 
 
-async def measure(works: Sequence[Work], rounds: int, scale: float) -> tuple[dict[Work, Cost], list[str], bool]:
+async def measure(works: Sequence[Work], rounds: int, scale: float) -> tuple[Costs, list[str], bool]:
     """Return the costs, a note on each thing that was not measured, and whether a measurement failed."""
-    costs: dict[Work, Cost] = {}
+    costs: dict[Work, list[Cost]] = {}
     absent: dict[str, str] = {}
     failures: list[str] = []
     with TemporaryDirectory() as folder:
@@ -62,7 +63,7 @@ def main(arguments: list[str]) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("rows", nargs="*", metavar="ROW", help="a row's name or a word of it; default all")
-    parser.add_argument("--rounds", type=int, default=15, help="turns of each work (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=21, help="turns of each work (default %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="share of each round's time, and of keys and streams")
     parser.add_argument("--cpu", action="store_true", help="compare CPU time, which a busy machine disturbs less")
     parser.add_argument("--page", type=Path, help="also write the manual's tables into this Markdown file")
@@ -85,5 +86,5 @@ def main(arguments: list[str]) -> int:
         if any(work not in costs for work in shown_to_users()):
             print(f"{options.page} is unchanged, because some of its rows were not measured", file=sys.stderr)
             return 1
-        page.put(options.page, "calls", f"{for_users(costs)}\n\n{_software()}", ["calls", *arguments])
+        page.put(options.page, "calls", f"{for_users(costs)}\n\n{page.paragraph(_software())}", ["calls", *arguments])
     return int(has_failed)

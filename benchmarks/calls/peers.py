@@ -34,8 +34,11 @@ class Peer:
         return self.folder / "bin" / "python"
 
     def describe(self) -> str:
-        python = subprocess.check_output([self.python, "--version"], text=True).strip()
-        return f"{self.name} {self.version} on {python}"
+        """Name the peer and its Python. A build without optimizations, as pyenv makes, puts it at a disadvantage."""
+        program = "import sys, sysconfig; print(sys.version.split()[0], sysconfig.get_config_var('CONFIG_ARGS'))"
+        python, _, options = subprocess.check_output([self.python, "-c", program], text=True).partition(" ")
+        is_slow = "pyenv" in options and "--enable-optimizations" not in options
+        return f"{self.name} {self.version} on Python {python}{' without optimizations' * is_slow}"
 
     def install(self) -> bool:
         """Make the environment, and return whether that worked."""
@@ -56,9 +59,10 @@ PEERS = {peer.name: peer for peer in (Peer("casty", "0.30.2", 13), Peer("xoscar"
 def _python(minor: int) -> str | None:
     if sys.version_info >= (3, minor):
         return sys.executable
-    # pyenv's own builds come first, because its stand-in on the path fails unless that version is selected.
-    candidates = [*Path.home().glob(f".pyenv/versions/3.{minor}.*/bin/python"), shutil.which(f"python3.{minor}")]
-    return next((str(python) for python in candidates if python), None)
+    candidates = [shutil.which(f"python3.{minor}"), *Path.home().glob(f".pyenv/versions/3.{minor}.*/bin/python")]
+    # pyenv's stand-in on the path fails unless that version is selected.
+    working = (one for one in candidates if one and not subprocess.run([one, "-V"], capture_output=True).returncode)
+    return next(map(str, working), None)
 
 
 def main(arguments: list[str]) -> int:

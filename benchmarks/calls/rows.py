@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median
 from typing import NamedTuple, TypeAlias
 
 EARLIER = "e849f8e"
@@ -27,7 +28,8 @@ class Cost(NamedTuple):
     cpu: float
 
 
-Costs: TypeAlias = Mapping[Work, Cost]
+Costs: TypeAlias = Mapping[Work, Sequence[Cost]]
+"""The cost of each work in each round."""
 
 MEMORY = Work("streams", "open")
 """The one work that is not timed. Both fields of its cost hold kilobytes."""
@@ -66,20 +68,28 @@ class Row:
         if any(work not in costs for work in self.works):
             return [self.name, "", self.baseline, "", goal, "not measured"]
         is_cpu = bool(self.plus) or (is_cpu and self.work.setting != "web")  # PostgreSQL's CPU time is unknown
-        ours, *others = (costs[work].cpu if is_cpu else costs[work].elapsed for work in self.works)
+        own, *others = ([cost.cpu if is_cpu else cost.elapsed for cost in costs[work]] for work in self.works)
+        ours = median(own)
         if not others:
             return [self.name, f"{ours:.1f} KB", "", "", f"{goal} KB", self._verdict(ours)]
-        theirs = others[0] + 1.5 * others[1] if self.plus else min(others)
-        is_rate = not self.at_most
-        ratio = theirs / ours if is_rate else ours / theirs
+        if self.plus:
+            others = [[plain + 1.5 * more for plain, more in zip(*others, strict=True)]]
+        best, is_rate = min(others, key=median), not self.at_most
+        theirs = median(best)
+        # Within a round, because a machine's speed can change by half from one second to the next.
+        ratio = median(other / one if is_rate else one / other for one, other in zip(own, best, strict=True))
         show, unit = rate if is_rate else duration, " of CPU" if is_cpu else ""
-        baseline = self.baseline or self.beside[others.index(theirs)].system
+        baseline = self.baseline or self.beside[others.index(best)].system
         return [self.name, show(ours) + unit, f"{baseline}: {show(theirs)}", f"{ratio:.2f}", goal, self._verdict(ratio)]
 
     def _verdict(self, figure: float) -> str:
         if self.at_most:
             return "yes" if figure <= self.at_most else "NO"
         return ("yes" if figure >= self.at_least else "NO") if self.at_least else ""
+
+
+def elapsed(rounds: Sequence[Cost]) -> float:
+    return median(cost.elapsed for cost in rounds)
 
 
 def duration(microseconds: float) -> str:
@@ -144,16 +154,16 @@ WAYS = {
     "ringcast": "Actor in the web process",
     "elsewhere": "Actor on another node",
     "for-update": "`SELECT … FOR UPDATE`",
-    "update": "A single `UPDATE`",
+    "update": "`UPDATE` alone",
 }
 CALLS = {
     "A call within one process": ("local", "plain", duration),
     "The first call to a new actor, within one process": ("new", "first", duration),
-    "A call to another process, one at a time": ("remote", "single", duration),
-    "Calls to another process, 256 at a time": ("remote", "plain", rate),
-    "The same, with a handler that waits once": ("remote", "suspends", rate),
-    "The same, with a handler that asks a second actor": ("remote", "second", rate),
-    "The same, with a pydantic model of ten fields each way": ("remote", "model", rate),
+    "A remote call, one at a time": ("remote", "single", duration),
+    "Remote calls, 256 at a time": ("remote", "plain", rate),
+    "Remote calls to handlers that wait once": ("remote", "suspends", rate),
+    "Remote calls that pass through a second actor": ("remote", "second", rate),
+    "Remote calls with a pydantic model of ten fields each way": ("remote", "model", rate),
 }
 SYSTEMS = ("ringcast", "casty", "xoscar")
 
@@ -167,7 +177,7 @@ def for_users(costs: Costs) -> str:
     faster: list[str] = []
 
     def line(title: str, works: Mapping[str, Work], is_rate: bool, ours: int) -> list[str]:
-        times = [costs[work].elapsed for work in works.values()]
+        times = [elapsed(costs[work]) for work in works.values()]
         own = min(times[:ours])
         if ahead := [name for name, time in list(zip(works, times, strict=True))[ours:] if time < own]:
             faster.append(f"{title}: {' and '.join(ahead)}.")
@@ -185,7 +195,7 @@ def for_users(costs: Costs) -> str:
         line(title, {system: Work(setting, load, system) for system in SYSTEMS}, show is rate, 1)
         for title, (setting, load, show) in CALLS.items()
     ]
-    calls.append(["Memory for an open background stream and its actor", f"{costs[MEMORY].elapsed:.0f} KB", "-", "-"])
+    calls.append(["Memory for an open background stream and its actor", f"{elapsed(costs[MEMORY]):.0f} KB", "-", "-"])
     verdict = "In this run, nothing else was faster than ringcast in any row."
     if faster:
         verdict = "In this run, these were faster than ringcast:\n\n" + "\n".join(f"* {text}" for text in faster)

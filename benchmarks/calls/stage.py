@@ -12,7 +12,6 @@ import uuid
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from statistics import median
 from typing import Any, cast
 
 import asyncpg
@@ -23,7 +22,7 @@ from benchmarks.harness.servers import NoServer, postgresql_server
 from .peers import PEERS, ROOT
 from .rows import EARLIER, KEYS, MEMORY, STREAMS, Cost, Work
 
-SECONDS = {"local": 0.1, "new": 0.05, "remote": 0.2, "web": 0.5}
+SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4}
 """The length of one load's round, in each setting."""
 PATIENCE = 300.0
 PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
@@ -69,11 +68,11 @@ class Stage(AsyncExitStack):
         self._folder, self._scale = folder, scale
         self._postgresql = ""
 
-    async def measure(self, works: Sequence[Work], rounds: int, absent: dict[str, str]) -> dict[Work, Cost]:
-        """Return the median cost of each work. Note in `absent` each system that is not installed, and why."""
+    async def measure(self, works: Sequence[Work], rounds: int, absent: dict[str, str]) -> dict[Work, list[Cost]]:
+        """Return the cost of each work in each round. Note in `absent` what is not installed, and why."""
         if MEMORY in works:
             kilobytes = await self._memory_of_a_stream()
-            return {MEMORY: Cost(kilobytes, kilobytes)}
+            return {MEMORY: [Cost(kilobytes, kilobytes)]}
         systems: dict[str, list[Process]] = {}
         for setting, system in dict.fromkeys((work.setting, work.system) for work in works):
             try:
@@ -86,7 +85,7 @@ class Stage(AsyncExitStack):
         for number in range(rounds):
             for work in reversed(taken) if number % 2 else taken:  # so that no work always follows the same one
                 taken[work].append(await self._round(work, systems[work.system]))
-        return {work: Cost(*map(median, zip(*costs, strict=True))) for work, costs in taken.items()}
+        return taken
 
     async def _round(self, work: Work, processes: Sequence[Process]) -> Cost:
         before = sum([await process.ask("cpu") for process in processes])

@@ -184,7 +184,7 @@ def main(arguments: list[str]) -> int:
     os.environ.setdefault("RINGCAST_LOG", "critical")
     gc.freeze()  # as `ringcast.run` does
     if options.quick:
-        deadlines.SWEEP = handler_tasks.AUDIT_DELAY = LIMIT  # periodic scans would count more often on a busy machine
+        deadlines.SWEEP = handler_tasks.SWEEP_DELAY = LIMIT  # periodic scans would count more often on a busy machine
         print(f"lines per item (thousands in the longest step); goal: flat, and {QUICK_STEP // 1000} where marked *")
     else:
         print("CPU µs per item (ms of the longest step); goal: flat; the node works in slices where marked *")

@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.calls.command import measure
-from benchmarks.calls.rows import Work
+from benchmarks.calls.rows import Work, elapsed
 from benchmarks.harness.namespaces import why_not
 from benchmarks.hostile import client as hostile_client
 from benchmarks.hostile import gossip as hostile_gossip
@@ -135,7 +135,7 @@ async def cost(inputs: int) -> list[Line]:
     costs, notes, has_failed = await measure(works, rounds=15, scale=1)
     if has_failed:
         raise RuntimeError(" ".join(notes))
-    clear, encrypted, connecting = (costs[work].elapsed for work in works)
+    clear, encrypted, connecting = (elapsed(costs[work]) for work in works)
     ratio, handshake = clear / encrypted, connecting / 1000
     return [
         Line("asks with TLS compared with asks without", f"x {ratio:.2f}", ">= 0.85", ratio >= 0.85),

@@ -1,16 +1,20 @@
 """The tables that ``calls`` prints, and the page that shows them."""
 
+import re
+from pathlib import Path
+
 import pytest
 
 from benchmarks.calls.rows import MEMORY, ROWS, Cost, Work, for_users, shown_to_users
 from benchmarks.calls.worker import CENTS, Load
 
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/benchmarks.md"
 BY_NAME = {row.name: row for row in ROWS}
 
 
 def cells(name: str, *microseconds: float) -> list[str]:
     row = BY_NAME[name]
-    return row.cells({work: Cost(time, 2 * time) for work, time in zip(row.works, microseconds, strict=True)})[1:]
+    return row.cells({work: [Cost(time, 2 * time)] for work, time in zip(row.works, microseconds, strict=True)})[1:]
 
 
 def test_a_time_is_judged_as_a_multiple_of_its_baseline() -> None:
@@ -27,13 +31,19 @@ def test_a_model_is_allowed_the_cpu_time_of_a_plain_call_and_one_and_a_half_of_p
     assert cells("remote-model", 10, 4, 4) == ["20.0 µs of CPU", "allowed: 20.0 µs", "1.00", "≤ 1", "yes"]
 
 
+def test_a_ratio_is_taken_within_each_round() -> None:
+    row = BY_NAME["local-keyword"]
+    ours, plain = ([Cost(time, time) for time in times] for times in ((2, 4, 4), (2, 2, 4)))
+    assert row.cells({row.work: ours, row.beside[0]: plain})[3] == "1.00"
+
+
 def test_memory_is_judged_by_itself() -> None:
     assert cells("streams", 21) == ["21.0 KB", "", "", "≤ 20 KB", "NO"]
 
 
 def test_one_peer_alone_gives_no_verdict() -> None:
     row = BY_NAME["peers-plain"]
-    assert row.cells(dict.fromkeys(row.works[:2], Cost(1, 1)))[-1] == "not measured"
+    assert row.cells({work: [Cost(1, 1)] for work in row.works[:2]})[-1] == "not measured"
 
 
 def test_a_row_is_chosen_by_whole_words() -> None:
@@ -49,8 +59,8 @@ async def test_a_load_with_a_wrong_answer_is_not_timed() -> None:
         await Load([wrong]).warm_up()
 
 
-def ahead_everywhere() -> dict[Work, Cost]:
-    return {work: Cost(5, 5) if work.system == "ringcast" else Cost(10, 10) for work in shown_to_users()}
+def ahead_everywhere() -> dict[Work, list[Cost]]:
+    return {work: [Cost(5, 5) if work.system == "ringcast" else Cost(10, 10)] for work in shown_to_users()}
 
 
 def test_a_whole_run_measures_all_that_the_page_shows() -> None:
@@ -60,6 +70,15 @@ def test_a_whole_run_measures_all_that_the_page_shows() -> None:
 
 def test_the_page_says_where_others_are_faster() -> None:
     assert "nothing else was faster" in for_users(ahead_everywhere())
-    text = for_users(ahead_everywhere() | {Work("local", "plain", "xoscar"): Cost(4, 4)})
+    text = for_users(ahead_everywhere() | {Work("local", "plain", "xoscar"): [Cost(4, 4)]})
     assert "| A call within one process | 5.0 µs | 10.0 µs | **4.0 µs** |" in text
     assert text.endswith("faster than ringcast:\n\n* A call within one process: xoscar.")
+
+
+def test_the_page_has_a_figure_in_every_row_that_the_command_writes() -> None:
+    def without_figures(text: str) -> list[str]:
+        rows = (line.replace("**", "") for line in text.splitlines() if line.startswith("|"))
+        return [re.sub(r"[\d,.]+ (µs|/s|KB) \|", r"\1 |", row) for row in rows]
+
+    written = PAGE.read_text(encoding="utf-8").partition("<!-- begin calls -->")[2].partition("<!-- end calls -->")[0]
+    assert without_figures(written) == without_figures(for_users(ahead_everywhere()))
