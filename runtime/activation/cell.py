@@ -259,13 +259,16 @@ class Cell(Mailbox):
             self.task = None
             self.current = None
             self.uncharge_current()
-        if self.requests:
+        is_ending = self.retiring is not None and not self._ends_after_side_turns()
+        if self.requests and not is_ending:
             self.start()
             return
         if self.retiring is not None:
-            if self._has_readers() or (self._has_background() and self._lets_background_finish()):
+            if not is_ending:
                 return  # the last side turn restarts the drain
             self.task = asyncio.current_task()
+            for _ in range(len(self.requests or ())):  # only those that wait now: more may follow for ever
+                await self._lend()
             await self._end_background()
             await self.host.retire(self)
             return
@@ -396,7 +399,7 @@ class Cell(Mailbox):
         context = runners.tasks[self.task].context
         gate = self.host.gate
         slice_end = monotonic() + runners.share()
-        while mailbox and self.retiring is None and len(context) <= 1:  # a dirty context needs a new runner
+        while mailbox and self.retiring is None and self.fault is None and len(context) <= 1:  # dirty: a new runner
             self.current = None
             now = monotonic()
             if now > slice_end:
@@ -425,8 +428,6 @@ class Cell(Mailbox):
                 self._expire(envelope)
             elif message.is_side:
                 self.start_side_turn(envelope)
-                if self.fault is not None:
-                    return
             else:
                 self.number = self.turn = turn = self.number + 1
                 self.current = envelope
@@ -742,8 +743,8 @@ class Cell(Mailbox):
     def _has_background(self) -> bool:
         return self.side is not None and self.side.background > 0
 
-    def _lets_background_finish(self) -> bool:
-        return self.retiring in _GRACEFUL_REASONS and self.is_sound
+    def _ends_after_side_turns(self) -> bool:
+        return self._has_readers() or (self._has_background() and self.retiring in _GRACEFUL_REASONS and self.is_sound)
 
     def is_running(self, turn: int) -> bool:
         """Return whether the turn of this number has begun and not ended."""

@@ -61,10 +61,13 @@ class ExplicitTurn:
             limit = math.inf if own is None else min(own[2][DEADLINE], monotonic() + patience)
             self._guard = cell.host.loop.call_later(FIRST_CHECK, self._check_deadlock, own, limit)
         cell.request_turn(self)
+        if own is not None and cell.side is not None:
+            cell.side.enter_block(own[1], self.task)
         try:
             number = await self._granted
         except BaseException:
             self._left.set_result(False)
+            self._leave()
             raise
         finally:
             if self._guard is not None:
@@ -77,8 +80,15 @@ class ExplicitTurn:
         """Wait until the turn is saved or rolled back, and raise if it could not be saved."""
         set_turn(self._outer)
         self._left.set_result(error is None)
-        if not isinstance(error, GeneratorExit) and (failure := await self._ended) is not None and error is None:
-            raise failure
+        try:
+            if not isinstance(error, GeneratorExit) and (failure := await self._ended) is not None and error is None:
+                raise failure
+        finally:
+            self._leave()
+
+    def _leave(self) -> None:
+        if self._outer is not None and self._outer[0] is self._cell and self._cell.side is not None:
+            self._cell.side.leave_block(self._outer[1], self.task)
 
     def _check(self, own: Turn | None) -> None:
         cell = self._cell

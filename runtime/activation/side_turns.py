@@ -13,6 +13,8 @@ SideTurn = tuple[Envelope, "asyncio.Task[None]", float, bool]
 
 NOTICE_DELAY = 0.25
 """Seconds that `on_terminated` keeps its place behind a message which waits for readers."""
+BLOCK_GRACE = 5.0
+"""Seconds for which the cancellation of a stream waits for its `Context.turn` block."""
 INDEX_AT = 2000
 """The number of side turns at which they are indexed in advance, so that the first search stays short."""
 
@@ -28,6 +30,8 @@ class SideTurns(dict[int, SideTurn]):
     blocking = background = 0
     _watched: tuple[int, Callable[[], None]] | None = None
     _cancelled: dict[int, bool] | None = None
+    _in_block: set[int] | None = None
+    _postponed: dict[int, asyncio.TimerHandle] | None = None
     _unblocked: asyncio.Future[None] | None = None
     _timer: asyncio.TimerHandle | None = None
     _by_call: dict[object, int] | None = None
@@ -51,6 +55,10 @@ class SideTurns(dict[int, SideTurn]):
             del self._by_call[key]
         if self._cancelled:
             self._cancelled.pop(turn, None)
+            if self._postponed and (timer := self._postponed.pop(turn, None)) is not None:
+                timer.cancel()
+        if self._in_block:
+            self._in_block.discard(turn)
         self.background -= envelope[0].options.background
         if not self.blocking:
             self.wake()
@@ -69,7 +77,30 @@ class SideTurns(dict[int, SideTurn]):
         if turn not in self or turn in self._cancelled:
             return False
         self._cancelled[turn] = by_actor
-        return self[turn][1].cancel()
+        task = self[turn][1]
+        if not self._in_block or turn not in self._in_block:
+            return task.cancel()
+        self._postponed = self._postponed or {}
+        self._postponed[turn] = task.get_loop().call_later(BLOCK_GRACE, self._cancel_postponed, turn, True)
+        return True
+
+    def enter_block(self, turn: int, task: object) -> None:
+        """Postpone the cancellation of a stream that enters a block: it may be the ``finally`` that saves its work."""
+        if turn in self and self[turn][0][0].streams and self[turn][1] is task:
+            self._in_block = self._in_block or set()
+            self._in_block.add(turn)
+
+    def leave_block(self, turn: int, task: object) -> None:
+        """Let a postponed cancellation arrive where the stream next waits, unless that is another block."""
+        if self._in_block and turn in self._in_block and self[turn][1] is task:
+            self._in_block.remove(turn)
+            if self._postponed and turn in self._postponed and not (loop := self[turn][1].get_loop()).is_closed():
+                loop.call_soon(self._cancel_postponed, turn, False)
+
+    def _cancel_postponed(self, turn: int, is_overdue: bool) -> None:
+        if self._postponed and turn in self._postponed and (is_overdue or turn not in (self._in_block or ())):
+            self._postponed.pop(turn).cancel()
+            self[turn][1].cancel()
 
     def is_cancelled_by_actor(self, turn: int) -> bool:
         """Return whether `Context.cancel` has cancelled a turn."""
