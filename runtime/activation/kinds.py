@@ -23,6 +23,7 @@ from ...actors.placement import Labels
 from ...actors.props import require_concrete, unsubscripted
 from ...actors.provided import lack, needs_of
 from ...actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawned, ref_class
+from ...actors.stored import declared_in
 from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import FEATURE, Member, View, provider_feature
@@ -51,7 +52,11 @@ def hosting_features(names: frozenset[str], room: int) -> dict[str, str]:
 
 
 def _schema(actor: ActorType) -> int:
-    return cast("type[DurableActor[Any]]", actor.cls).schema if actor.cls.__is_durable__ else 1
+    """Return a number that grows with the schema of the state, which counts most, and with those of the collections."""
+    if not actor.cls.__is_durable__:
+        return 1
+    raised = sum(declared.schema - 1 for declared in declared_in(actor.cls).values())
+    return cast("type[DurableActor[Any]]", actor.cls).schema * 100 + min(raised, 99)
 
 
 class Kind:
