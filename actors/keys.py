@@ -37,6 +37,14 @@ def plain_key(key: object) -> Any:
             return key
 
 
+def without_enums(key: Any) -> Any:
+    """Return a key whose enum members are replaced by their values. Named tuples stay."""
+    if isinstance(key, Enum):
+        return plain_key(key)
+    cls: Any = key.__class__
+    return getattr(cls, "_make", tuple)(map(without_enums, key)) if issubclass(cls, tuple) else key
+
+
 def key_for(actor_class: type, key: Any) -> Any:
     """Return `plain_key`, but keep the named tuples and enum members whose class every host of `actor_class` has.
 

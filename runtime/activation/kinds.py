@@ -16,7 +16,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
-from ...actors.keys import key_for
+from ...actors.keys import key_for, without_enums
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob
 from ...actors.placement import Labels
@@ -27,10 +27,10 @@ from ...actors.stored import declared_in
 from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import FEATURE, Member, View, provider_feature
-from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, Groups, Wanted, owners_of
+from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, SHARED, Groups, Wanted, owners_of
 from ...discovery.partitions.pins import Pins
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
-from ...discovery.partitions.versions import Versions, describe
+from ...discovery.partitions.versions import HOSTING, Versions, describe
 from .pages import Pages
 
 if TYPE_CHECKING:
@@ -168,6 +168,7 @@ class Kinds:
         """The keys that stay with a former owner; see `lingering`."""
         self._pinned = self.pins.holders
         self._versions = Versions(View("", 0, ()))
+        self._hides_enums = False
         self._node_id = node_id
         self._caller = caller
         self._allow_pickle = allow_pickle
@@ -314,7 +315,15 @@ class Kinds:
         self.members = {member.id: member for member in view.members}
         self._hosts = self.groups.hosts(view)
         self._versions = Versions(view)
+        self._hides_enums = any(SHARED in one.features and HOSTING not in one.features for one in view.members)
         self.version += 1
+
+    def wire_key(self, key: Any) -> Any:
+        """Return a key as peers are to get it.
+
+        The release after 0.1.0 expects the value of an enum member. Given the member, it would open another row.
+        """
+        return without_enums(key) if self._hides_enums else key
 
     def hosts(self, kind: Kind) -> tuple[str, ...]:
         """Return the ids of the members that may run a class, ascending."""

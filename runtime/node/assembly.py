@@ -162,7 +162,7 @@ class Parts:
         return Codec(
             allow_pickle=allow_pickle,
             ref_type=ActorRef,
-            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
+            ref_to_wire=lambda ref: [ref._type_name, self.host.kinds.wire_key(ref._key), ref._node],
             ref_from_wire=lambda parts: self.host.kinds.ref_from_wire(parts),
             actor_type=Actor,
         )

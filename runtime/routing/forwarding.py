@@ -98,7 +98,7 @@ class ForwardedParcel(Parcel):
     def _head(self) -> list[Any]:
         """Return the frame, unpacked."""
         message, args, kwargs, sink, number, deadline, chain, trace = self.envelope
-        view, key, hops = self._host.view_number, self.key, self.hops
+        view, key, hops = self._host.view_number, self._host.kinds.wire_key(self.key), self.hops
         ttl: int | None
         if isinstance(deadline, StreamDeadline):
             ttl = int(deadline.limit * 1000)

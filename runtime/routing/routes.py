@@ -172,6 +172,8 @@ class Routes:
                 self.locator.look_up(route)
         else:
             link = None if owner == self._node_id else self.peers.link(owner)
+        if link is not None:
+            route.key = self.host.kinds.wire_key(route.key)
         route.used = monotonic()
         if link is not route.link or route.version == 0:
             _detach(route)
