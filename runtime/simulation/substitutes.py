@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import importlib
 import os
 import random
 import secrets
@@ -108,6 +109,10 @@ class Substitutes:
             modules: Names of further modules to patch.
         """
         catalog.load_all()  # like `LAZY_MODULES`
+        if "ringcast.http" in sys.modules:  # so is the gateway, whose deadlines would otherwise follow the real clock
+            for name in ("app", "node_backend"):
+                with contextlib.suppress(ImportError):  # its extra is not installed
+                    importlib.import_module(f"ringcast.runtime.http.gateway.{name}")
         self._world = world
         self._entropy = world.random("entropy")
         self._modules = tuple(modules)

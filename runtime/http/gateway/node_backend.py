@@ -103,6 +103,7 @@ class NodeBackend:
         parts.route_used(route)
         sealed = _sealed(parts, invocation)
         limit = invocation.timeout or message.options.timeout or router.ask_timeout
+        carried = None if router.carry is None else router.carry.added_to(None)  # it may raise, so it comes first
         call = UserCall(router, parts.codec)
         call.route, call.message, call.link, call.stream = route, message, route.link, stream
         call.deadline = math.inf if is_told or stream is not None else monotonic() + limit
@@ -110,6 +111,8 @@ class NodeBackend:
         self._count(1, len(sealed))
         call.add_done_callback(partial(self._count, -1, -len(sealed)))
         trace = _start_span(cast("TracingRouter", router), call, invocation) if router.is_tracing else None
+        if router.carry is not None and carried is not None:
+            trace = carried if trace is None else router.carry.added_to(trace)
         ttl = None if is_told and invocation.timeout is None else int(limit * 1000) or 1
         packed = packed_caller(replace(caller, key=invocation.digest) if invocation.digest else caller)
         meta = [sealed, packed, is_told, trace, None, 0, invocation.idempotency_key]

@@ -114,6 +114,8 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             status, detail = 502, "The store became unavailable during the call. The call may have had effects."
         case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
             status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
+        case CallError() if certainty is MAYBE_EXECUTED and "was cancelled by its actor" in str(error):
+            status, detail = 409, "The actor has cancelled the call."
         case _:
             return Problem(500, INTERNAL, certainty)
     return Problem(status, detail, certainty, name=type(error).__name__)
