@@ -78,9 +78,10 @@ _REPLIES = _each(
     2,
     """local ends = redis.pcall('PEXPIRETIME', KEYS[at])
   if type(ends) == 'table' then  -- before Redis 7
-    local now = redis.call('TIME')
-    ends = now[1] * 1000 + math.floor(now[2] / 1000) + redis.call('PTTL', KEYS[at])
+    local now, left = redis.call('TIME'), redis.call('PTTL', KEYS[at])
+    ends = left < 0 and left or now[1] * 1000 + math.floor(now[2] / 1000) + left
   end
+  if ends == -1 then ends = 1e15 end  -- a tool that moved the key has dropped its expiry
   one = {redis.call('GET', KEYS[at]), redis.call('HGET', KEYS[1], KEYS[at]), string.format('%.0f', ends)}""",
 )
 """Read replies, each with its waiting expiry and its real one in milliseconds. `KEYS`: `_EXPIRIES`, and the replies."""

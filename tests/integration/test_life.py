@@ -40,14 +40,17 @@ class Orders(DurableActor[Order], name="life.Orders"):
     async def items(self) -> list[int]:
         return self.state.items
 """
-SECOND = FIRST.replace("\n\nclass Orders", "\n    notes: list[int] = field(default_factory=list)\n\nclass Orders")
-SECOND += """
+NEW_FIELD = "    notes: list[int] = field(default_factory=list)"
+SECOND = (
+    FIRST.replace("\nclass Orders", f"{NEW_FIELD}\n\nclass Orders")
+    + """
     async def note(self, note: int) -> None:
         self.state.notes.append(note)
 
     async def notes(self) -> list[int]:
         return self.state.notes
 """
+)
 
 
 class Orders(DurableActor[int], name="life.Orders"):

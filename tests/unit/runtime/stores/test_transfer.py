@@ -29,7 +29,7 @@ from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
 from ringcast.runtime.stores.redis_transfer import RedisTransfer
 from ringcast.runtime.stores.sqlite_transfer import SQLiteTransfer
 from ringcast.runtime.stores.transfer import BATCH, BATCH_BYTES, Batch, Record, Source, Table, Tally, transfer
-from tests.servers import Server, free_port
+from tests.servers import Server, free_port, redis_server
 
 KINDS = "sqlite", "postgresql", "redis"
 DRIVERS: Any = asyncpg, redis.asyncio.Redis  # which have no types, or few
@@ -192,6 +192,33 @@ async def test_replies_expire_in_redis_as_they_would_have(new: New) -> None:
         await save(store, "row", b"", replies=(Reply("past", b"1", 1000.25), Reply("future", b"2", LATER)))
     assert (await succeeds("copy", source, target))["replies"] == 2
     assert [one for one in await records(end(target)) if len(one) == 5] == [("row", "future", 2, b"2", LATER)]
+
+
+@pytest.mark.parametrize("lacks", [[], ["-pexpiretime"]], ids=["7", "6.2"])
+async def test_redis_with_the_rights_of_a_node_and_a_reply_without_expiry(lacks: list[str], new: New) -> None:
+    source, target, user = await filled(await new("redis")), await new("redis"), uuid.uuid4().hex
+    rights = "on", ">hunter2", "~ringcast:*", "+@all", "-@admin", "-@dangerous", "+info", *lacks
+    async with DRIVERS[1].from_url(source) as client:
+        await client.execute_command("ACL", "SETUSER", user, *rights)
+        assert await client.persist(f"ringcast:reply:{ODD}:b")
+    done = await succeeds("copy", *(one.replace("//", f"//{user}:hunter2@") for one in (source, target)))
+    assert "hunter2" not in json.dumps(done)
+    expiries = {one[1]: one[4] for one in await records(end(target)) if len(one) == 5}
+    assert LATER - 5 < expiries["a:ü"] < LATER + 5 < expiries["b"]
+    await require_filled(target)
+
+
+async def test_a_redis_server_that_is_full_or_evicts_is_refused(new: New) -> None:
+    source = await new("sqlite")
+    async with opened(source) as store:
+        for name in "abc":
+            await save(store, name, b"private!" * (BATCH_BYTES // 8))
+    with redis_server(settings={"maxmemory": "6mb"}) as server:
+        said = await refused("copy", source, server.address)
+        assert ("raise its maxmemory" in said, "private!" in said) == (True, False), said
+        async with DRIVERS[1].from_url(server.address) as client:
+            await client.config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
+        assert "set maxmemory-policy noeviction" in await refused("copy", source, server.address)
 
 
 @pytest.mark.parametrize("kind", KINDS)
