@@ -50,6 +50,8 @@ class ExplicitTurn:
     async def __aenter__(self) -> None:
         """Wait for the turn."""
         cell = self._cell
+        if self._granted.done():
+            raise RuntimeError(f"a block of {cell.name} was entered twice: call context.turn() for each `async with`")
         self.task, self._outer = asyncio.current_task(), running_turn()
         own = self._outer if self._outer is not None and self._outer[0] is cell else None
         self._check(own)

@@ -229,6 +229,13 @@ class Worker(Actor, mailbox=3):
         async with self.context.turn(), self.context.turn():
             pass
 
+    @handler(background=True)
+    async def twice(self) -> None:
+        turn = self.context.turn()
+        for _ in range(2):
+            async with turn:
+                pass
+
     @handler(read_only=True)
     async def reading(self) -> None:
         await self.inside("directly")
@@ -263,6 +270,8 @@ async def test_a_turn_inside_a_turn_raises(node: Node) -> None:
     for call in (worker.inside("directly"), worker.inside("in a task"), worker.nested(), worker.end()):
         with pytest.raises(RuntimeError, match="would wait for itself"):
             await call
+    with pytest.raises(RuntimeError, match="entered twice"):
+        await worker.twice()
     with pytest.raises(RuntimeError, match="read_only"):
         await worker.reading()
     with pytest.raises((ExceptionGroup, CallTimeout)):
