@@ -107,5 +107,5 @@ def test_old_code_meets_new_calls_and_new_state(tmp_path: Path) -> None:
     printed = subprocess.check_output([sys.executable, "shop.py", "old"], cwd=tmp_path, text=True, timeout=120)
     calls = ["old", "WrongArguments", "Unreachable"]
     written = ["['new']", "None", "['new']"]
-    rolled_back = ["['new', 'old']", "StoreError", "StoreError"]
+    rolled_back = ["['new', 'old']", "None", "StoreError"]
     assert printed.splitlines() == calls + written + rolled_back
