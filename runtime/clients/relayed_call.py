@@ -69,6 +69,7 @@ class Receipt(asyncio.Future[None]):
         self.set_result(None)
         assert isinstance(exception, BaseException)
         self._call.fail(exception)
+        self._call.client.abandon(self._call)  # no reply will come that takes it out of the router's calls
 
 
 class RelayedCall(Call):

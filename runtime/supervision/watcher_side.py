@@ -3,8 +3,9 @@
 The watcher's node registers each watch with the node of the watched actor, the *target* (`WatchedSide`). If the target
 moves, the watch follows. If its node is lost and it does not continue elsewhere, the watcher's node fires the watch.
 
-A watch also follows its watcher. A spawned watcher restores its watches from its row. A keyed watcher's watches are
-handed to its new owner: by this node after a move, or by a backup if this node is lost (`WatchHandover`).
+A watch also follows its watcher. A spawned watcher restores its watches from its row; its leaving node passes on the
+ends of keyed targets, which nobody else remembers. A keyed watcher's watches are handed to its new owner: by this node
+after a move, or by a backup if this node is lost (`WatchHandover`).
 
 Two nodes may hand over the same watch, and the actor may have started a new watch by then. There is only one watch per
 watcher and target, and a notice ends all watches that began before it. To detect duplicates, a watch records the view
@@ -18,9 +19,10 @@ once it has fired. A target on a limited node is polled.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -52,6 +54,9 @@ STALE_DELAY, STALE_DELAY_MAX = 0.04, 5.0
 STALE_MAX = 8
 """The number of stale locations after which the target counts as ended."""
 
+FOLLOW_ATTEMPTS = 4
+"""How often a leaving node asks for a spawned watcher's new node. A node of release 0.1 always refuses."""
+
 NOTIFIED_MAX = 10_000
 """The number of delivered notices that are remembered, to ignore duplicate handovers of their watches."""
 
@@ -72,6 +77,7 @@ class Watch:
         seeking: The lookup task, while it runs.
         reason: The reason why the target ended, once known.
         is_handed: Whether a handover to the watcher's new owner is in progress.
+        is_resumed: Whether the watch was restored from the row of a spawned watcher.
     """
 
     ref: ActorRef
@@ -83,6 +89,7 @@ class Watch:
     seeking: asyncio.Task[None] | None = None
     reason: str | None = None
     is_handed: bool = False
+    is_resumed: bool = False
 
     @property
     def target(self) -> Target:
@@ -116,6 +123,7 @@ class WatcherSide:
         """Checks the watches against the current view."""
         system.verbs["ended"] = self._on_ended
         system.verbs["rewatch"] = self._on_rewatch
+        system.verbs["resumed"] = self._on_resumed
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """Call `notice` once with the reason when an actor ends. Return a function that cancels the watch."""
@@ -140,7 +148,7 @@ class WatcherSide:
         """Restore the watches of a spawned actor that restarts on this node."""
         for (name, key), hint in (require_spawn_state(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
-            number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key)))
+            number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key), is_resumed=True))
             self._seek(self._watches[number], number)
 
     def _add(self, watch: Watch) -> int:
@@ -347,8 +355,49 @@ class WatcherSide:
         if cell.spawn_state is None and reason not in ("stopped", "ended"):
             return
         watcher = cell.kind.name, cell.key
-        if numbers := self._by_watcher.pop(watcher, None):
-            self._host.run_in_slices(self._release(watcher, numbers, reason))
+        if watcher not in self._by_watcher:
+            return
+        if reason == "leaving" and require_spawn_state(cell).outlives_its_node:
+            self._start_handing(self._follow_watcher(cell.me, watcher))
+        else:
+            self._host.run_in_slices(self._release(watcher, self._by_watcher.pop(watcher), reason))
+
+    async def _follow_watcher(self, ref: ActorRef, watcher: Target) -> None:
+        """Keep a spawned watcher's watches on keyed actors until its new node has them, and pass on their ends."""
+        spawner = self._lifecycle.spawner
+        watches = [self._watches.get(number) for number in self._by_watcher.get(watcher, {}).values()]
+        keyed = [watch for watch in watches if watch is not None and watch.ref._node is None]
+        passed_on: list[list[Any]] = []
+        pauses = itertools.islice(delays(STALE_DELAY, RETRY_DELAY), FOLLOW_ATTEMPTS)
+        await spawner.reported(*watcher)
+        while (ends := [[watch.target, watch.reason] for watch in keyed]) != passed_on and spawner.has_successors():
+            with contextlib.suppress(CallError):
+                if await self._system.call(await spawner.locate(ref, afresh=True), "resumed", watcher, ends):
+                    passed_on = ends
+                    continue
+            if (pause := next(pauses, None)) is None:
+                break
+            await self._host.wait_for_view(pause)
+        await run_to_end(self._release(watcher, self._by_watcher.pop(watcher, {}), "leaving"))
+
+    async def _on_resumed(self, watcher: list[Any], ends: list[list[Any]]) -> bool:
+        """Fire the resumed watches whose targets have ended, and wait until the others are registered.
+
+        Args:
+            watcher: The class name and key of a spawned actor that has moved here. Return False if it has not.
+            ends: Each keyed actor that it watches, with the reason why that has ended, or None.
+        """
+        if watcher[1] not in self._host.kinds.named(watcher[0]).cells:
+            return False
+        for (name, key), reason in ends:
+            number = self._by_watcher.get((watcher[0], watcher[1]), {}).get((name, key), 0)
+            if (watch := self._watches.get(number)) is None or not watch.is_resumed:
+                continue  # the watcher has had its notice here
+            if reason is not None:
+                self._fire(number, reason)
+            elif watch.seeking is not None:
+                await asyncio.shield(watch.seeking)
+        return True
 
     def _release(self, watcher: Target, numbers: dict[Target, int], reason: str) -> Job:
         while numbers:
@@ -432,7 +481,11 @@ class WatcherSide:
 
     def _hand_over(self, number: int, watch: Watch) -> None:
         watch.is_handed = True
-        task = self._host.background(self._hand(number, watch))
+        self._start_handing(self._hand(number, watch))
+
+    def _start_handing(self, handover: Coroutine[Any, Any, None]) -> None:
+        """Run a handover in the background. This node waits for it before it leaves."""
+        task = self._host.background(handover)
         self._handing.add(task)
         task.add_done_callback(self._handing.discard)
 
@@ -499,10 +552,20 @@ class WatcherSide:
             await self._back_up(number, watch)
             self._fire(number, reason)
         elif watch.host is None and watch.reason is None:
-            await asyncio.shield(self._seek(watch, number))
+            seeking = self._seek(watch, number)
+            if hint is None and host is not None and host[0] != self._owner(target_id):
+                await self._register_with_former_host(number, watch, host[0])
+            await asyncio.shield(seeking)
         if not watch.is_handed and number in self._watches and not self._is_owned(watch):
             self._hand_over(number, watch)
         return True
+
+    async def _register_with_former_host(self, number: int, watch: Watch, node: str) -> None:
+        """Register a watch with the node that its keyed target is leaving, where it may end during its last turn."""
+        if node in self._host.kinds.members and (me := self._registry.me) is not None:
+            watch.former_hosts += (node,)
+            with contextlib.suppress(CallError):
+                await self._system.call(node, "watch", *watch.target, self._host.node_id, number, [*me])
 
     def _is_lost(self, target: Target, hint: str | None, host: Identity) -> bool:
         """Return whether the target is a non-durable keyed actor whose `host` has left the view."""

@@ -205,3 +205,45 @@ async def test_a_node_that_was_cut_off_hears_of_what_ended_meanwhile() -> None:
         await c.until(lambda: len(NOTICES) >= 2, 10, "the notices")
         await asyncio.sleep(5)
         assert [reason for _, reason in NOTICES] == ["stopped"] * 2
+
+
+class Busy(Hunter):
+    async def work(self) -> None:
+        await asyncio.sleep(1)
+
+
+class SlowToStop(Quarry):
+    async def on_stop(self, reason: str) -> None:
+        await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("stop_at", [-0.1, 0.5, 0.7, 0.701, 0.702, 0.704, 0.71, 0.75])
+@simulated
+async def test_a_spawned_watcher_whose_node_leaves_while_its_keyed_target_stops(stop_at: float) -> None:
+    async with cluster(4) as c:
+        quarry = keyed(c, Quarry, c.node(1))
+        hunter = await c.node(0).spawn(props(Busy), name="h", on=near(c, c.node(2)))
+        await quarry.ping()
+        await hunter.watch(quarry)
+        working = asyncio.ensure_future(hunter.work())
+
+        async def stop_later() -> None:
+            await asyncio.sleep(0.3 + stop_at)
+            await stop(c, quarry)
+
+        stopping = asyncio.ensure_future(stop_later())
+        await asyncio.sleep(0.3)
+        await asyncio.gather(end(c, c.node(2), "leave"), working, stopping)
+        await one_notice(c, "stopped")
+
+
+@simulated
+async def test_a_keyed_watcher_and_its_stopping_target_move_in_one_view() -> None:
+    async with cluster(4) as c:
+        quarry, hunter = keyed(c, SlowToStop, c.node(2)), keyed(c, Hunter, c.node(2))
+        await quarry.ping()
+        await hunter.watch(quarry)
+        stopping = asyncio.ensure_future(stop(c, quarry))
+        await asyncio.sleep(0.1)
+        await asyncio.gather(end(c, c.node(2), "leave"), stopping)
+        await one_notice(c, "stopped")
