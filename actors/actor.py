@@ -13,11 +13,10 @@ import inspect
 import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, ClassVar, TypedDict, Unpack
 
 from ringcast.errors import CodecError
-from ringcast.values import dataclass
 
 from .messages import HOOKS, HandlerOptions, Message
 from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in

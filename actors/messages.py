@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, TypeVar, overload
-
-from ringcast.values import dataclass
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -12,10 +12,9 @@ import functools
 import inspect
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any
-
-from ringcast.values import dataclass
 
 from .messages import HandlerOptions, options_of
 from .signatures import signature

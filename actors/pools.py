@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TypeVar, cast
-
-from ringcast.values import dataclass
 
 from .placement import LeastLoaded, Placement
 from .props import Props

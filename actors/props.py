@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Generic, ParamSpec, TypeVar, cast, get_origin
-
-from ringcast.values import dataclass
 
 from .actor import Actor, actor_type
 from .signatures import signature

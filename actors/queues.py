@@ -5,9 +5,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, Unpack, cast, overload
-
-from ringcast.values import dataclass
 
 from .dicts import SchemaOptions
 from .keys import ActorKey

@@ -12,10 +12,10 @@ import asyncio
 import functools
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, NoReturn, Protocol, TypeGuard, TypeVar
 
 from ringcast.errors import ConfigError, NotAMessage
-from ringcast.values import dataclass
 
 from .actor import Actor, ActorType, imported_types, unknown_message
 from .keys import plain_key

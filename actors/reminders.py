@@ -9,12 +9,11 @@ from __future__ import annotations
 import contextlib
 from bisect import bisect_left
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 from typing import Literal, get_args
 from zoneinfo import ZoneInfo
-
-from ringcast.values import dataclass
 
 __all__ = ["At", "Cron", "Every", "Misfire", "Schedule"]
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import ParamSpec, TypeVar
 
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, ConfigError, MailboxFull, StoreError, Unreachable
-from ringcast.values import dataclass
 
 from .messages import Message
 from .ref import ActorRef, display

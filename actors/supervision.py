@@ -10,9 +10,7 @@ from __future__ import annotations
 
 import enum
 import random
-from dataclasses import field
-
-from ringcast.values import dataclass
+from dataclasses import dataclass, field
 
 
 class Restart(enum.Enum):

@@ -9,11 +9,10 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from types import CodeType
 from typing import Any, TypeVar, Unpack, cast
-
-from ringcast.values import dataclass
 
 from .actor import Actor, ClassKeywords
 from .messages import handler

@@ -8,11 +8,11 @@ Ambiguous input is rejected.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ..security.redaction import shown_address
 from ..security.text_files import unquoted

@@ -17,10 +17,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TypeAlias
-
-from ringcast.values import dataclass
 
 from ..security.signed_id import is_own_id
 

@@ -10,9 +10,7 @@ References:
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from ringcast.values import dataclass
+from dataclasses import dataclass, replace
 
 __all__ = ["LAN", "LOCAL", "WAN", "Profile"]
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ..actors.supervision import OneForAll, OneForOne, RestForOne, Strategy
 from ..discovery.profile import LAN, LOCAL, WAN, Profile

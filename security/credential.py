@@ -19,14 +19,13 @@ import base64
 import re
 import ssl
 from collections.abc import Collection, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
-from ringcast.values import dataclass
 
 from .channels import ALPN, CLIENTS
 from .contexts import client_side

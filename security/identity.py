@@ -14,12 +14,11 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, cast
 from urllib.parse import quote, unquote
 
 from ringcast.errors import HandshakeRefused
-from ringcast.values import dataclass
 
 from .patterns import allows
 

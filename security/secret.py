@@ -25,14 +25,13 @@ import re
 import secrets
 from collections import Counter
 from collections.abc import MutableMapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
 from ringcast.clock import unix_time
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
-from ringcast.values import dataclass
 
 from .keys import key_id
 from .private import create_private, path_of, read_private, read_verbatim, user_data, usual_data

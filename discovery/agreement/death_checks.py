@@ -7,7 +7,7 @@ held here until the reply or the timeout.
 
 from __future__ import annotations
 
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Identity
 from ..messages.agreement import Accept, Alive, Nack, Prepare, Proof

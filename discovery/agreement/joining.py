@@ -18,9 +18,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection
-from dataclasses import field, replace
-
-from ringcast.values import dataclass
+from dataclasses import dataclass, field, replace
 
 from ..member import Member, View
 from ..messages.agreement import Apply, Charter, Hello, Meet

@@ -17,9 +17,7 @@ References:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import replace
-
-from ringcast.values import dataclass
+from dataclasses import dataclass, replace
 
 from ..member import Identity, Member, View, store_of
 from ..messages.claims import Claim

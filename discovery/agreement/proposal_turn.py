@@ -10,8 +10,7 @@ References:
 from __future__ import annotations
 
 from collections.abc import Collection
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Identity, Member, View
 from .next_view import NextViewPlanner

@@ -21,8 +21,7 @@ References:
 from __future__ import annotations
 
 from collections.abc import Collection
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Identity, View
 from ..messages.agreement import Accept, Accepted, Ballot, Denial, Nack, Prepare, Promised, Vote

@@ -8,8 +8,7 @@ explanation names them and says what to do in either case.
 from __future__ import annotations
 
 from collections.abc import Iterable
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Member, View
 

@@ -11,8 +11,7 @@ References:
 from __future__ import annotations
 
 import enum
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Identity, Member, View
 

@@ -7,10 +7,8 @@ number on the wire, so only ever append new types.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from typing import Any, Generic, TypeVar, cast
-
-from ringcast.values import dataclass
 
 from ..member import Identity, View
 from ..partitions.handoff import Drained, DrainedSeen

@@ -14,8 +14,7 @@ References:
 from __future__ import annotations
 
 import enum
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 __all__ = ["Claim", "Status"]
 

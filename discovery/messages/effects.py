@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Event, Member, View
 from ..partitions.handoff import Open

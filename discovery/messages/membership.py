@@ -6,7 +6,7 @@ messages use TCP only, where the connection authenticates the sender.
 
 from __future__ import annotations
 
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..partitions.handoff import Drained, DrainedSeen
 from .agreement import AgreementMessage

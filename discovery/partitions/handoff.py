@@ -24,8 +24,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ..member import Identity, Member, View
 from ..profile import Profile

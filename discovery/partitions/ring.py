@@ -30,11 +30,10 @@ import hashlib
 import struct
 from array import array
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TypeAlias, cast
 from uuid import UUID
-
-from ringcast.values import dataclass
 
 from .table import PARTITIONS
 

@@ -6,10 +6,10 @@ A source only supplies addresses; peers are authenticated when they are dialled.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ...security.redaction import shown_address
 from ..address import join_address, split_address

@@ -19,9 +19,8 @@ from __future__ import annotations
 import ipaddress
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
 from typing import Generic, TypeVar
-
-from ringcast.values import dataclass
 
 __all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "origin_of", "to_evict"]
 

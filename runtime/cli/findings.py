@@ -12,11 +12,10 @@ import enum
 import math
 import platform
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 
 import ringcast
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ...discovery.address import is_loopback, is_wildcard, split_address
 from ...security.redaction import shown, shown_address

@@ -12,12 +12,12 @@ import os
 import socket
 import struct
 from collections.abc import Sequence
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 import ifaddr
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ...discovery.address import ListenOn, split_address
 from ...discovery.sources.multicast import SERVICE_TYPE

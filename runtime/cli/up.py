@@ -19,6 +19,7 @@ import sys
 import traceback
 import uuid
 from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import click
@@ -26,7 +27,6 @@ from click.core import ParameterSource
 
 import ringcast
 from ringcast.errors import ConfigError, RingcastError
-from ringcast.values import dataclass
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor

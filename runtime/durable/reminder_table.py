@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
-
-from ringcast.values import dataclass
 
 from ...actors.reminders import At, Cron, Schedule, next_match
 from .agenda import Agenda

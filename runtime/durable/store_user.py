@@ -21,11 +21,10 @@ import socket
 import sys
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source

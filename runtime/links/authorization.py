@@ -17,12 +17,12 @@ to calls made to other nodes, act for other nodes or clients, spawn or stop acto
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import CodecError, NotAllowed
 from ringcast.logger import get_logger
-from ringcast.values import dataclass
 
 from ...actors.ref import display, unknown_messages
 from ...actors.topics import TOPIC_ENDPOINT

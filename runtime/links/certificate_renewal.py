@@ -21,12 +21,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from ringcast.clock import monotonic
 from ringcast.errors import HandshakeRefused
-from ringcast.values import dataclass
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble

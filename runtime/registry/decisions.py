@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 from ...discovery.member import Identity
 from .replicas import Send

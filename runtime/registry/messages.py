@@ -7,9 +7,8 @@ sequence number that increases per sender and view, so a delayed message cannot 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any, cast
-
-from ringcast.values import dataclass
 
 from ...discovery.member import Member
 from .rows import Row, RowId, Version, rows_from_wire, rows_to_wire

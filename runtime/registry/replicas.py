@@ -28,9 +28,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import field
-
-from ringcast.values import dataclass
+from dataclasses import dataclass, field
 
 from ...discovery.member import View
 from ...discovery.partitions.ring import Ring

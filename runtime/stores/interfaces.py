@@ -36,10 +36,10 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
-from ringcast.values import dataclass
 
 __all__ = [
     "UNFINISHED",

@@ -6,8 +6,7 @@ A child id may be any hashable value. The runtime uses actor refs.
 from __future__ import annotations
 
 from collections.abc import Hashable
-
-from ringcast.values import dataclass
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,12 +15,11 @@ over the watch itself if the new owner is limited.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError
-from ringcast.values import dataclass
 
 from ...discovery.member import Identity, View
 from ...discovery.partitions.ring import key_hash, partition_of

@@ -5,12 +5,12 @@ from __future__ import annotations
 import inspect
 import weakref
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
 
 from ringcast.errors import ConfigError
-from ringcast.values import dataclass
 
 from ...actors.messages import TIMEOUT_MAX, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Generator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from opentelemetry.context import Context, attach, detach
@@ -20,7 +21,6 @@ from opentelemetry.trace import (
 )
 
 from ringcast.errors import CallError, RingcastError
-from ringcast.values import dataclass
 from ringcast.version import __version__
 
 from ...actors.ref import is_spawned

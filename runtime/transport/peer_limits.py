@@ -8,9 +8,8 @@ Connections and links enforce `PeerLimits`; the decoder enforces `Bounds`.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
-
-from ringcast.values import dataclass
 
 from ..codec.bounds import Bounds
 from .frames import BATCH, MAX_BATCH

@@ -9,11 +9,10 @@ This code runs only after a lease or a connection is lost, so speed does not mat
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, cast
 
 import msgpack
-
-from ringcast.values import dataclass
 
 from .frames import END, ITEM, REPLY, REQUEST_X, TELL_X
 
