@@ -41,8 +41,8 @@ def without_enums(key: Any) -> Any:
     """Return a key whose enum members are replaced by their values. Named tuples stay."""
     if isinstance(key, Enum):
         return plain_key(key)
-    cls: Any = key.__class__
-    return getattr(cls, "_make", tuple)(map(without_enums, key)) if issubclass(cls, tuple) else key
+    parts: Any = key
+    return getattr(parts, "_make", tuple)(map(without_enums, parts)) if isinstance(key, tuple) else key
 
 
 def key_for(actor_class: type, key: Any) -> Any:

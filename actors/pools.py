@@ -34,7 +34,7 @@ class PoolAccess(SharedAccess):
         size: int | tuple[int, int] = 4,
         name: str | None = None,
         on: Placement = LeastLoaded(),  # noqa: B008 (immutable)
-        route: LeastBusy | RoundRobin = LeastBusy(),  # noqa: B008
+        route: LeastBusy | RoundRobin = LeastBusy(),
     ) -> A:
         """Start equal actors under one supervisor, and return a ref that sends each message to one of them.
 

@@ -169,7 +169,7 @@ class SealedReplies(ClientSink):
 
     __slots__ = ("is_told", "packed", "peer", "request")
 
-    seals: Seals  # pyright: ignore[reportIncompatibleVariableOverride]
+    seals: Seals
 
     def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Wrap the sink that leads to the gateway.
@@ -189,7 +189,7 @@ class SealedReplies(ClientSink):
         if caller.signed_by == HTTP_SIGNER and caller.key:
             self.caller, self.request = replace(caller, key=b""), caller.key
         self.is_told = is_told
-        self.seals = seals
+        self.seals = seals  # pyright: ignore[reportIncompatibleVariableOverride]
         self.arguments: bytes | None = None
         """A digest of the sealed arguments, if the call has an idempotency key.
 
