@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Protocol
 
-from ringcast.errors import CodecError
+from ringcast.errors import CallError, CodecError
 
 from ..links.calls import Call, Reader
 from ..links.sealed_calls import Seals
@@ -98,12 +98,15 @@ class RelayedCall(Call):
             self.client.reply(self.asked, result)
 
     def refuse(self, wire: list[Any], link: object) -> None:
-        """Forward a packed error unchanged."""
-        self._refuse(wire)
+        """Forward a packed error; unchanged, unless it denies that an earlier attempt may have run."""
+        if self._is_resent and isinstance(error := self.client.seals.unpack_error(wire), CallError):
+            self.fail(error)
+        else:
+            self._refuse(wire)
 
     def fail(self, error: BaseException) -> None:
         """Seal and forward an error raised on this node."""
-        self._refuse(self.client.seals.error(error))
+        self._refuse(self.client.seals.error(self._for_all_attempts(error)))
 
     def _refuse(self, error: list[Any]) -> None:
         client, message = self.client, self.message

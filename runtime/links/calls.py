@@ -118,12 +118,17 @@ class Call(asyncio.Future[Any]):
     def _is_resent(self) -> bool:
         return isinstance(self.parcel, Parcel) and self.parcel.is_again
 
+    def _for_all_attempts(self, error: BaseException) -> BaseException:
+        """Return the error of the whole call, given that of its last attempt."""
+        if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent:
+            error = copy.copy(error)  # other calls may share it
+            error.args, error.certainty = (f"{error.args[0]}; an earlier attempt was sent",), MAYBE_EXECUTED
+        return error
+
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the caller."""
         if not self.done():
-            if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent:
-                error = copy.copy(error)  # other calls may share it
-                error.args, error.certainty = (f"{error.args[0]}; an earlier attempt was sent",), MAYBE_EXECUTED
+            error = self._for_all_attempts(error)
             self.route.kind.count_error(error)
             self.set_exception(error)
             self.exception()  # avoids "exception was never retrieved" for an abandoned call

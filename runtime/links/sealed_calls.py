@@ -27,7 +27,7 @@ from ...actors.ref import display, unknown_messages
 from ...discovery.msgpack_check import check_msgpack
 from ...security.identity import CLIENT, Identity
 from ..activation.envelope import ClientSink, ErrorSink
-from ..codec.exceptions import error_to_wire
+from ..codec.exceptions import error_from_wire, error_to_wire
 from .authorization import short_name
 from .calls import unencodable
 from .withheld import WithheldTracebacks
@@ -98,6 +98,10 @@ class Seals:
         if not self._has_tracebacks:
             wire[2] = f"(node {self._node_id} keeps tracebacks in its log: client_tracebacks=True sends them)"
         return wire
+
+    def unpack_error(self, wire: list[Any]) -> BaseException:
+        """Return the error that a member has packed for a client."""
+        return error_from_wire(wire, self._codec)
 
     def failure(self, error: BaseException, caller: Identity, *, is_told: bool) -> list[Any]:
         """Return the error of a call in wire format. Its traceback goes to the caller or into this node's log."""

@@ -267,10 +267,13 @@ class Incoming:
         """Enqueue a message that came over no link. A client's message waits for mailbox space."""
         call = self.router.calls.get(envelope[4]) if envelope[3] == self.router.sink else None
         accepted = None if call is None else call.accepted
-        if accepted is None or accepted.done():
+        if accepted is not None and not accepted.done():
+            if cell.accept_local(envelope, accepted) is None:
+                accepted.set_result(None)
+        elif cell.parked and envelope[3] is not None:  # an ask with an idempotency key must not overtake them
+            cell.accept_local(envelope)
+        else:
             cell.accept(envelope)
-        elif cell.accept_local(envelope, accepted) is None:
-            accepted.set_result(None)
 
     def refuse(self, link: Link | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
         """Send `error` to the caller, or report a tell as a dead letter."""

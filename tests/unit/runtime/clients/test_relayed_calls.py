@@ -1,0 +1,69 @@
+"""What a gateway does for a client keeps the promises of order and certainty. In virtual time."""
+
+import asyncio
+
+import pytest
+
+from ringcast import NOT_SENT, Actor, CallError, handler, tell, using
+from ringcast.testing import cluster, simulated
+
+STARTED = []
+
+
+@pytest.fixture(autouse=True)
+def _started():
+    STARTED.clear()
+
+
+class Narrow(Actor, mailbox=1, expose=True):
+    async def work(self, number: int) -> None:
+        STARTED.append(number)
+        await asyncio.sleep(0.1)
+
+
+class Reader(Actor, expose=True):
+    async def block(self) -> None:
+        await asyncio.sleep(3)
+
+    @handler(read_only=True)
+    async def read(self) -> None:
+        STARTED.append("read")
+        await asyncio.sleep(3)
+
+
+def key_on(c, cls, node):
+    return next(key for key in range(1000) if c.owner(c.ref(cls, key)) is node)
+
+
+@simulated(tls=True)
+async def test_an_ask_with_a_key_does_not_overtake_tells_that_wait_for_room():
+    async with cluster(1) as c:
+        client = await c.client(0)
+
+        async def send(client):
+            narrow = client.ref(Narrow, 0)
+            for number in range(5):
+                await tell(narrow.work, number)
+            await using(narrow, idempotency_key="last").work(5)
+
+        await client.run(send)
+        assert STARTED == [0, 1, 2, 3, 4, 5]
+
+
+@simulated(tls=True)
+async def test_a_read_that_the_gateway_has_repeated_is_not_reported_as_not_sent():
+    async with cluster(3) as c:
+        client, key = await c.client(0), key_on(c, Reader, c.node(1))
+
+        async def read(client):
+            await using(client.ref(Reader, key), timeout=2).read()
+
+        reading = asyncio.ensure_future(client.run(read))
+        await c.until(lambda: bool(STARTED), 1, "the first attempt")
+        blocking = asyncio.ensure_future(c.node(2).run(lambda node: node.ref(Reader, key).block()))
+        await asyncio.sleep(0.1)
+        await c.reset(c.node(0), c.node(1))
+        with pytest.raises(CallError) as raised:
+            await reading
+        assert raised.value.certainty is not NOT_SENT
+        await blocking
