@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from ringcast import NOT_SENT, Actor, CallError, handler, tell, using
-from ringcast.testing import cluster, simulated
+from ringcast import NOT_SENT, Actor, CallError, Client, handler, tell, using
+from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
-STARTED = []
+STARTED: list[object] = []
 
 
 @pytest.fixture(autouse=True)
-def _started():
+def _started() -> None:
     STARTED.clear()
 
 
@@ -31,16 +31,16 @@ class Reader(Actor, expose=True):
         await asyncio.sleep(3)
 
 
-def key_on(c, cls, node):
+def key_on(c: Cluster, cls: type[Actor], node: ClusterNode) -> int:
     return next(key for key in range(1000) if c.owner(c.ref(cls, key)) is node)
 
 
 @simulated(tls=True)
-async def test_an_ask_with_a_key_does_not_overtake_tells_that_wait_for_room():
+async def test_an_ask_with_a_key_does_not_overtake_tells_that_wait_for_room() -> None:
     async with cluster(1) as c:
         client = await c.client(0)
 
-        async def send(client):
+        async def send(client: Client) -> None:
             narrow = client.ref(Narrow, 0)
             for number in range(5):
                 await tell(narrow.work, number)
@@ -51,11 +51,11 @@ async def test_an_ask_with_a_key_does_not_overtake_tells_that_wait_for_room():
 
 
 @simulated(tls=True)
-async def test_a_read_that_the_gateway_has_repeated_is_not_reported_as_not_sent():
+async def test_a_read_that_the_gateway_has_repeated_is_not_reported_as_not_sent() -> None:
     async with cluster(3) as c:
         client, key = await c.client(0), key_on(c, Reader, c.node(1))
 
-        async def read(client):
+        async def read(client: Client) -> None:
             await using(client.ref(Reader, key), timeout=2).read()
 
         reading = asyncio.ensure_future(client.run(read))
