@@ -63,7 +63,7 @@ def near(c: Cluster, node: ClusterNode) -> Near:
     return Near(next(anchor for anchor in anchors if c.owner(anchor) is node))
 
 
-def keyed(c: Cluster, cls: type[Hunter], node: ClusterNode) -> Any:
+def keyed(c: Cluster, cls: type[Actor], node: ClusterNode) -> Any:
     refs = (c.ref(cls, key) for key in range(1000))
     return next(ref for ref in refs if c.owner(ref) is node)
 
