@@ -46,6 +46,14 @@ def signals() -> Iterator[list[int]]:
     signal.signal(signal.SIGTERM, before)
 
 
+@pytest.fixture
+def no_handler() -> Iterator[None]:
+    """Leave SIGTERM unhandled, also under coverage, which has a handler of its own."""
+    before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    yield
+    signal.signal(signal.SIGTERM, before)
+
+
 @pytest.mark.parametrize("how", ["stuck", pytest.param("drained", marks=pytest.mark.slow)])
 async def test_the_server_is_told_to_stop_when_its_node_has_ended(how: str, signals: list[int]) -> None:
     node = Node(cluster=new_cluster(), discovery=[])
@@ -68,6 +76,7 @@ async def test_no_signal_is_sent_if_the_application_leaves_or_has_no_lifespan(si
     assert signals == []
 
 
+@pytest.mark.usefixtures("no_handler")
 async def test_a_process_that_is_no_server_is_not_killed() -> None:
     node = Node(cluster=new_cluster(), discovery=[])
     async with node.lifespan(None):
