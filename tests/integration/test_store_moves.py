@@ -11,6 +11,7 @@ import sqlite3
 import subprocess
 import sys
 from base64 import b64decode
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -74,7 +75,8 @@ def test_a_copy_that_is_ended_halfway_is_refused(ending: signal.Signals, tmp_pat
         connection.executemany("INSERT INTO ringcast_item VALUES ('row', ?, x'00')", zip(map(str, range(200_000))))
     target = f"sqlite:///{tmp_path}/new.db"
     copy = sys.executable, *STORE, "copy", f"sqlite:///{file}", target
-    with subprocess.Popen(copy, stderr=subprocess.PIPE, text=True) as process:
+    heed_ctrl_c = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)  # a shell's background jobs ignore it
+    with subprocess.Popen(copy, stderr=subprocess.PIPE, text=True, preexec_fn=heed_ctrl_c) as process:
         assert process.stderr is not None
         assert process.stderr.readline().startswith("copying")
         process.send_signal(ending)
