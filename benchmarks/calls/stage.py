@@ -17,7 +17,7 @@ from typing import Any, cast
 import asyncpg
 import psutil
 
-from benchmarks.harness.servers import NoServer, postgresql_server
+from benchmarks.servers import NoServer, postgresql_server
 
 from .peers import PEERS, ROOT
 from .rows import EARLIER, KEYS, MEMORY, STREAMS, Cost, Work

@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.harness.servers import NoServer, _free_port, postgresql_server
+from benchmarks.servers import NoServer, _free_port, postgresql_server
 from ringcast import CallError, DurableActor, Node, Seeds, StoreError, run, using
 
 from .figures import Figure

@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.harness.servers import NoServer, Server, postgresql_server, redis_server
+from benchmarks.servers import NoServer, Server, postgresql_server, redis_server
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, store_at
 from ringcast.runtime.stores.sqlite import SQLiteStore
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import ringcast
-from benchmarks.harness.servers import postgresql_server, redis_server
+from benchmarks.servers import postgresql_server, redis_server
 from ringcast import DurableActor, Node, Queue
 
 from ._comparison import Comparison

@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
-from benchmarks.harness.servers import redis_server
+from benchmarks.servers import redis_server
 from ringcast import Local, props
 from ringcast.runtime.shared.locks.locks import LockOwner
 from ringcast.runtime.shared.owner import SHARDS, shard_of

@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
-from benchmarks.harness.servers import redis_server
+from benchmarks.servers import redis_server
 from ringcast import tell
 
 from ._comparison import Comparison, medians
