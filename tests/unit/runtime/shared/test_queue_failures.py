@@ -69,7 +69,7 @@ async def test_a_put_with_room_passes_those_without(node: Node) -> None:
     blocked = [asyncio.create_task(small.put(number)) for number in range(600)]
     await asyncio.sleep(1)
     wider = [asyncio.create_task(large.put(number)) for number in (-1, -2, -3)]
-    await asyncio.wait_for(free.put(-4), 0.5)
+    await asyncio.wait_for(asyncio.create_task(free.put(-4)), 0.5)  # a task, so that it starts after the others
     assert [sum(put.done() for put in puts) for puts in (blocked, wider)] == [1, 2]
     seen: list[int] = []
     await serve_for(60, free, seen.append)
