@@ -15,7 +15,7 @@ from uuid import UUID, uuid4
 import httpx
 import msgspec
 import pytest
-from pydantic import Base64Bytes, BaseModel, Field, HttpUrl, SecretStr, create_model, field_validator
+from pydantic import Base64Bytes, Base64Encoder, BaseModel, Field, HttpUrl, SecretStr, create_model, field_validator
 from typing_extensions import TypedDict
 
 import ringcast
@@ -156,9 +156,10 @@ async def web(here: Place) -> AsyncIterator[httpx.AsyncClient]:
 
 async def test_bytes_are_encoded_once_in_the_alphabet_that_the_schema_names(web: httpx.AsyncClient) -> None:
     file = {"content": PICTURE, "text": "plain"}
+    coded = Base64Encoder.encode(Base64Encoder.decode(PICTURE.encode())).decode()  # pydantic 2.9 adds a line break
     for data in (PICTURE, PICTURE.replace("+", "-").replace("/", "_")):
         reply = await web.post("/Desk/a/raw", json={"data": data, "coded": PICTURE, "file": file})
-        assert reply.json() == [PICTURE, PICTURE, file, {"inside": [PICTURE]}]
+        assert reply.json() == [PICTURE, coded, {**file, "content": coded}, {"inside": [PICTURE]}]
     schemas = (await web.get("/openapi.json")).json()["components"]["schemas"]
     assert schemas["Desk_raw"]["properties"]["data"]["contentEncoding"] == "base64"
     assert "contentEncoding" not in schemas["File"]["properties"]["text"]
