@@ -261,7 +261,7 @@ class ClusterClient:
 
 
 Party = ClusterNode | ClusterClient | int
-"""What a fault can hit: a node, its index, or a client."""
+"""The target of a fault: a node, its index, or a client."""
 
 
 class Cluster:

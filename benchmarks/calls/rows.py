@@ -1,4 +1,4 @@
-"""What is compared with what, the goal of each comparison, and the two tables that show the results."""
+"""The comparisons of the calls benchmark, the goal of each, and the two tables that show the results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What stored collections and sent messages cost, as ratios within one run.
+"""The cost of stored collections and sent messages, as ratios within one run.
 
     python -m benchmarks.growth.durable [--store sqlite|postgresql|ADDRESS] [--items 1000000] [--rounds 15]
 

@@ -1,1 +1,1 @@
-"""What several benchmarks need: child processes, database servers, network namespaces and pages of results."""
+"""Shared parts of the benchmarks: child processes, network namespaces and pages of results."""

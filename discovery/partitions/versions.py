@@ -39,7 +39,7 @@ _HASH = 3
 
 
 class Version(NamedTuple):
-    """What one member's code for a class can serve: its schema, and the hashes of its methods' names."""
+    """One member's version of an actor class: its schema, and the hashes of its methods' names."""
 
     schema: int
     methods: frozenset[str]

@@ -1,4 +1,4 @@
-"""What census.py has measured, and the table that shows it."""
+"""The measurements of census.py, and the table that shows them."""
 
 import platform
 from dataclasses import dataclass, field
