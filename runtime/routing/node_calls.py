@@ -101,13 +101,15 @@ class NodeCalls:
             await self._host.wait_for_view(next(pauses))
         return None
 
-    def post(self, node: str, verb: str, *args: Any, repeat_while: Callable[[], bool] | None = None) -> None:
-        """Run a verb on a node without waiting for the result.
+    def post(
+        self, node: str, verb: str, *args: Any, repeat_while: Callable[[], bool] | None = None
+    ) -> asyncio.Task[None] | None:
+        """Run a verb on a node without waiting for the result. Return its task; None if this node has ended.
 
         The request is lost with its connection, unless `repeat_while` is given; see `call_while`.
         """
         if self._host.ended is not None:
-            return
+            return None
 
         async def run() -> None:
             try:
@@ -121,6 +123,7 @@ class NodeCalls:
         task = self._host.background(run())
         self._posts.add(task)
         task.add_done_callback(self._posts.discard)
+        return task
 
     async def posted(self, seconds: float) -> None:
         """Wait up to `seconds` for the calls started by `post`, before the node leaves."""

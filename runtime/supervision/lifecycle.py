@@ -8,6 +8,7 @@ from ..registry.locator import Locator
 from ..registry.registry import Registry
 from .lost_trees import LostTrees
 from .pin_exchange import PinExchange
+from .recent_stops import RecentStops
 from .row_notes import RowNotes
 from .spawn_state import children_of, require_spawn_state
 from .spawning import Spawner
@@ -52,6 +53,7 @@ class Lifecycle:
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng, patience)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
+        self.stops = RecentStops(host, system)
         self.watchers = WatcherSide(host, system, self)
         self.pins = PinExchange(host, router.routes, system, self.watchers)
         self.watched = WatchedSide(host, system, self)

@@ -6,7 +6,8 @@ the watch to the watcher's new owner, which backs it up again before acknowledgi
 three nodes fail at once, whether or not the watched actor's node is among them.
 
 The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
-a watch that the owner already has, or that has already fired, has no effect; see `WatcherSide`.
+a watch that the owner already has, or that has already fired, has no effect; see `WatcherSide`. A keyed target may have
+stopped while its notice could only go to the lost node, so the backup then asks the target's node (`RecentStops`).
 
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
@@ -166,10 +167,11 @@ class WatchHandover:
         if record is not None and record.run == (run[0], run[1]):
             del self._kept[watch_id]
 
-    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity]) -> None:
+    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity], last_view: int) -> None:
         """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
         kinds = self._host.kinds
-        parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since, None
+        parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since
+        reason: str | None = None
         me = self._registry.me
         first = [backup for backup in record.backups if backup in runs]
         pause = first.index(me) * RETRY_DELAY if me in first else 0.0
@@ -180,8 +182,10 @@ class WatchHandover:
                 try:
                     if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
                         owner = self._host.node_id
-                    if owner is not None and await self._system.call(owner, "rewatch", *parts):
-                        break
+                    if owner is not None and await self._system.call(owner, "rewatch", *parts, reason):
+                        if reason is not None or (reason := await self._missed_stop(record, last_view)) is None:
+                            break
+                        continue
                 except CallError as error:
                     self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
                 await self._host.wait_for_view(RETRY_DELAY)
@@ -190,6 +194,15 @@ class WatchHandover:
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
             self._handing.discard(record.id)
+
+    async def _missed_stop(self, record: WatchRecord, last_view: int) -> str | None:
+        """Return the reason of a keyed target's stop that the lost node has missed; None if there was none."""
+        if record.hint is not None:
+            return None
+        kinds = self._host.kinds
+        owner = kinds.owner_or_none(kinds.named(record.target[0]), record.target[1])
+        nodes = [node for node in dict.fromkeys((record.host and record.host[0], owner)) if node]
+        return (await self._lifecycle.stops.missed(record.run, last_view, [record.target], nodes)).get(record.target)
 
     # ---- views -----------------------------------------------------------------------------------
 
@@ -225,6 +238,6 @@ class WatchHandover:
             record = self._kept.get(watch_id)
             if record is not None and record.run not in runs and watch_id not in self._handing:
                 self._handing.add(watch_id)
-                self._host.background(self._hand_to_owner(record, runs))
+                self._host.background(self._hand_to_owner(record, runs, view.number - 1))
                 yield 3 * TASK
             yield CHECK

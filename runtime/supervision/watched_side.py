@@ -94,20 +94,23 @@ class WatchedSide:
 
     def ended(self, name: str, key: Any, reason: str) -> None:
         """Notify the watchers of a local actor that has ended permanently."""
+        if not is_spawned(key):
+            self._lifecycle.stops.add((name, key), reason)
         if watches := self._watchers.pop((name, key), None):
             self._notices += 1
-            self._host.run_in_slices(self._notify(watches, reason))
+            self._host.run_in_slices(self._notify((name, key), watches, reason))
 
     @property
     def is_clear(self) -> bool:
         """Whether all notices have been sent."""
         return not self._notices
 
-    def _notify(self, watches: dict[tuple[str, int], Identity | None], reason: str) -> Job:
+    def _notify(self, target: Target, watches: dict[tuple[str, int], Identity | None], reason: str) -> Job:
         for node, number in consume(list(watches)):
             del watches[node, number]
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
-                self._system.post(node, "ended", number, reason, repeat_while=lambda: True)
+                notice = self._system.post(node, "ended", number, reason, repeat_while=lambda: True)
+                self._lifecycle.stops.follow_notice(target, node, notice)
             elif not (end := self._polled_ends.setdefault((node, number), self._host.loop.create_future())).done():
                 end.set_result(reason)
             yield TASK

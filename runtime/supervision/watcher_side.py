@@ -12,6 +12,9 @@ watcher and target, and a notice ends all watches that began before it. To detec
 in which it began, and the owner records the view of the last notice. A watch ends when `on_terminated` starts; a notice
 that is still in a mailbox moves with the watch.
 
+A watch of application code stays on its node. If the cluster removes that node, the watch is registered again once
+the node has rejoined, and asks all members whether a keyed target was stopped meanwhile (`RecentStops`).
+
 A limited node may not watch remote actors. If a watcher moves to one, the watch stays here and is handed over only
 once it has fired. A target on a limited node is polled.
 """
@@ -294,6 +297,11 @@ class WatcherSide:
         elif not watch.is_handed:
             self._notify(number, watch, reason)
 
+    def _fire_from_afar(self, number: int, watch: Watch, reason: str) -> None:
+        """Fire a watch for an end that the node with which it is registered knows nothing of."""
+        watch.former_hosts += watch.host[:1] if watch.host else ()
+        self._fire(number, reason)
+
     def _notify(self, number: int, watch: Watch, reason: str) -> None:
         """Put the notice into the watcher's mailbox, activating a keyed watcher if necessary."""
         assert watch.watcher is not None, "only actors get notices by mailbox"
@@ -420,11 +428,36 @@ class WatcherSide:
     def fenced(self) -> None:
         """Handle the end of this incarnation: drop actors' watches, and mark the others for registering again."""
         self._finish_review()
+        hosts: dict[Watch, tuple[int, Identity | None]] = {}
         for number, watch in list(self._watches.items()):
-            watch.host = None
             if watch.watcher is not None:
                 self._drop(number)
+            elif watch.ref._node is None:
+                hosts[watch] = number, watch.host
+            watch.host = None
         self._notified.clear()
+        if hosts and (me := self._host.kinds.members.get(self._host.node_id)) is not None:
+            self._host.background(self._catch_up(me.identity, self._view_number, hosts))
+
+    async def _catch_up(self, run: Identity, last_view: int, hosts: dict[Watch, tuple[int, Identity | None]]) -> None:
+        """After rejoining, fire the watches whose keyed targets were stopped or lost while this node was no member.
+
+        Args:
+            run: The incarnation of this node that has ended.
+            last_view: The number of its last view.
+            hosts: For each watch, its number and the node on which its target ran then.
+        """
+        while not self._registry.has_view:
+            await self._host.wait_for_view(STALE_DELAY_MAX)
+        await run_to_end(self._review)
+        for watch in hosts:  # registers them first, so that a later stop is reported
+            if watch.seeking is not None:
+                await asyncio.shield(watch.seeking)
+        targets = [watch.target for watch in hosts]
+        stops = await self._lifecycle.stops.missed(run, last_view, targets, list(self._host.kinds.members))
+        for watch, (number, host) in hosts.items():
+            if watch.target in stops or (host is not None and self._is_lost(watch.target, None, host)):
+                self._fire_from_afar(number, watch, stops.get(watch.target, "lost"))
 
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
@@ -550,7 +583,7 @@ class WatcherSide:
         watch = self._watches[number]
         if reason is not None:
             await self._back_up(number, watch)
-            self._fire(number, reason)
+            self._fire_from_afar(number, watch, reason)
         elif watch.host is None and watch.reason is None:
             seeking = self._seek(watch, number)
             if hint is None and host is not None and host[0] != self._owner(target_id):

@@ -30,7 +30,7 @@ def watches() -> Iterator[Violation]:
                 f"{watcher} watches {victim.kind} {name} since {since:.4f}; stop() from {victim.stopping} to "
                 f"{victim.stopped}; notices: {notices}"
             )
-            may_miss_it = was_harsh and victim.kind != "spawned" and watcher.kind != "task"
+            may_miss_it = was_harsh and victim.kind != "spawned" and watcher.kind == "Child"
             if victim.stopped is not None and not notices and not may_miss_it:
                 yield Violation(f"watcher-not-told:{'spawned' if victim.kind == 'spawned' else 'keyed'}", evidence)
             if len(notices) > 1 and not was_harsh:

@@ -1,0 +1,115 @@
+"""Remembers which keyed actors were stopped on this node, for watches whose node was lost or cut off at the time.
+
+The registry tells whether a spawned actor has ended. A keyed actor has no row, and its next message starts it again,
+so a watch that registers anew after the stop would notice nothing. Such a watch asks whether it has missed a stop. It
+has if a notice to the lost node was never acknowledged, or if the stop came in a view without that node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter, OrderedDict
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from ringcast.delays import delays
+from ringcast.errors import CallError, CallTimeout, Unreachable
+
+from ..routing.node_calls import FIRST_RETRY, LAST_RETRY
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from ...discovery.member import Identity
+    from ..activation.background import Background
+    from ..routing.node_calls import NodeCalls
+
+STOPS_MAX = 10_000
+"""The number of stopped actors that a node remembers."""
+
+BATCH = 200
+"""The most actors in one question."""
+
+Target = tuple[str, Any]
+
+
+@dataclass(slots=True)
+class Stop:
+    """The last stop of a keyed actor.
+
+    Attributes:
+        reason: The reason that its watchers get.
+        view: The number of the view in which it happened.
+        unheard: The number of notices that each node incarnation has not acknowledged, also of earlier stops.
+    """
+
+    reason: str
+    view: int
+    unheard: Counter[Identity] = field(default_factory=Counter["Identity"])
+
+
+class RecentStops:
+    """The last stops of keyed actors on one node, and the way to ask other nodes for theirs."""
+
+    def __init__(self, host: Background, system: NodeCalls) -> None:
+        """Install the request handler."""
+        self._host = host
+        self._system = system
+        self._stops: OrderedDict[Target, Stop] = OrderedDict()
+        system.verbs["missed_stops"] = self._on_missed_stops
+
+    def add(self, target: Target, reason: str) -> None:
+        """Remember that a keyed actor has ended on this node."""
+        stop = self._stops.setdefault(target, Stop(reason, 0))
+        stop.reason, stop.view = reason, self._host.view_number
+        self._stops.move_to_end(target)
+        if len(self._stops) > STOPS_MAX:
+            self._stops.popitem(last=False)
+
+    def follow_notice(self, target: Target, node: str, notice: asyncio.Task[None] | None) -> None:
+        """Count the notice of a remembered stop as unheard, unless it ends while `node` is still the same member."""
+        stop, member = self._stops.get(target), self._host.kinds.members.get(node)
+        if stop is None or member is None or notice is None:
+            return
+        run = member.identity
+        stop.unheard[run] += 1
+
+        def ended(_: object) -> None:
+            if (now := self._host.kinds.members.get(node)) is not None and now.identity == run:
+                stop.unheard -= Counter([run])
+
+        notice.add_done_callback(ended)
+
+    async def _on_missed_stops(self, run: list[Any], last_view: int, targets: list[list[Any]]) -> list[str | None]:
+        stops = (self._stops.get((name, key)) for name, key in targets)
+        lost = run[0], run[1]
+        return [stop.reason if stop and (stop.view > last_view or lost in stop.unheard) else None for stop in stops]
+
+    async def missed(
+        self, run: Identity, last_view: int, targets: Sequence[Target], nodes: Iterable[str]
+    ) -> dict[Target, str]:
+        """Ask `nodes` for the stops of `targets` that a lost node incarnation has missed, and return their reasons.
+
+        Args:
+            run: The incarnation that held the watches.
+            last_view: The number of the last view that contained it.
+            targets: The keyed actors that it watched.
+            nodes: The members on which those may have run since.
+        """
+        reasons: dict[Target, str] = {}
+
+        async def ask(node: str) -> None:
+            pauses, left = delays(FIRST_RETRY, LAST_RETRY), list(targets)
+            with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
+                while (batch := left[-BATCH:]) and node in self._host.kinds.members:
+                    try:
+                        answers = await self._system.call(node, "missed_stops", [*run], last_view, batch)
+                    except (Unreachable, CallTimeout):
+                        await self._host.wait_for_view(next(pauses))
+                    else:
+                        reasons.update((target, why) for target, why in zip(batch, answers, strict=True) if why)
+                        del left[-BATCH:]
+
+        await asyncio.gather(*map(ask, nodes))
+        return reasons

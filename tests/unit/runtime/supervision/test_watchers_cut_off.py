@@ -1,0 +1,136 @@
+"""A watch learns of a keyed actor's end that happened while the watcher's node was cut off. In virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from ringcast import Actor, DurableActor, Node, watching
+from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+
+NOTICES: list[str] = []
+
+
+@pytest.fixture(autouse=True)
+def _notices() -> None:
+    NOTICES.clear()
+
+
+@dataclass
+class Nothing:
+    pass
+
+
+class Saved(DurableActor[Nothing], name="Saved"):
+    async def ping(self) -> None:
+        pass
+
+
+class Plain(Actor):
+    async def ping(self) -> None:
+        pass
+
+
+class Watcher(Actor):
+    async def watch(self, ref: Any) -> None:
+        await self.context.watch(ref)
+
+    async def on_terminated(self, ref: Any, reason: str) -> None:
+        NOTICES.append(reason)
+
+
+def key_on(c: Cluster, cls: type[Actor], node: ClusterNode) -> int:
+    return next(key for key in range(1000) if c.owner(c.ref(cls, key)) is node)
+
+
+async def watch_on(node: ClusterNode, cls: type[Actor], key: int) -> asyncio.Future[None]:
+    async def watch(here: Node) -> None:
+        async with watching(here.ref(cls, key)) as ended:
+            NOTICES.append(await ended)
+
+    task = asyncio.ensure_future(node.run(watch))
+    await asyncio.sleep(1)
+    return task
+
+
+async def cut_off(c: Cluster) -> None:
+    await c.partition([2], [0, 1, 3])
+
+
+async def heal(c: Cluster) -> None:
+    await c.heal()
+    await c.settled()
+    await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize("stop_after", [0.1, 15], ids=["still a member", "removed"])
+@pytest.mark.parametrize("cls", [Saved, Plain])
+@simulated
+async def test_application_code_hears_of_a_stop(cls: type[Actor], stop_after: float) -> None:
+    async with cluster(4) as c:
+        key = key_on(c, cls, c.node(1))
+        await watch_on(c.node(2), cls, key)
+        await cut_off(c)
+        await asyncio.sleep(stop_after)
+        await c.node(0).stop(c.node(0).ref(cls, key))
+        await asyncio.sleep(15)
+        await heal(c)
+        assert NOTICES == ["stopped"]
+
+
+@simulated
+async def test_application_code_hears_of_a_stop_on_a_node_that_owned_the_actor_only_meanwhile() -> None:
+    async with cluster(4) as c:
+        key = key_on(c, Saved, c.node(2))
+        await watch_on(c.node(2), Saved, key)
+        await cut_off(c)
+        await asyncio.sleep(15)
+        await c.node(0).stop(c.node(0).ref(Saved, key))
+        await heal(c)
+        assert NOTICES == ["stopped"]
+
+
+@simulated
+async def test_application_code_hears_that_an_actor_was_lost_with_its_own_node() -> None:
+    async with cluster(4) as c:
+        key = key_on(c, Plain, c.node(2))
+        await c.ref(Plain, key).ping()
+        await watch_on(c.node(2), Plain, key)
+        await cut_off(c)
+        await asyncio.sleep(15)
+        await heal(c)
+        assert NOTICES == ["lost"]
+
+
+@simulated
+async def test_a_stop_before_the_watch_began_is_not_reported_but_a_later_one_is() -> None:
+    async with cluster(4) as c:
+        key = key_on(c, Saved, c.node(1))
+        await watch_on(c.node(2), Saved, key)
+        await c.node(0).stop(c.node(0).ref(Saved, key))
+        await c.until(lambda: bool(NOTICES), 1, "the first notice")
+        NOTICES.clear()
+        await watch_on(c.node(2), Saved, key)
+        await cut_off(c)
+        await asyncio.sleep(15)
+        await heal(c)
+        assert not NOTICES
+        await c.node(0).stop(c.node(0).ref(Saved, key))
+        await asyncio.sleep(1)
+        assert NOTICES == ["stopped"]
+
+
+@simulated
+async def test_a_keyed_watcher_hears_of_a_stop_before_its_node_was_removed() -> None:
+    async with cluster(4) as c:
+        target = c.node(0).ref(Saved, key_on(c, Saved, c.node(1)))
+        await c.ref(Watcher, key_on(c, Watcher, c.node(2))).watch(target)
+        await cut_off(c)
+        await c.node(0).stop(target)
+        await asyncio.sleep(15)
+        assert NOTICES == ["stopped"]
+        await heal(c)
+        assert NOTICES == ["stopped"]
