@@ -1,8 +1,8 @@
-"""Remembers which keyed actors were stopped on this node, for watches whose node was lost or cut off at the time.
+"""Remembers which keyed actors were stopped on this node, for watches that were not registered here then.
 
 The registry tells whether a spawned actor has ended. A keyed actor has no row, and its next message starts it again,
 so a watch that registers anew after the stop would notice nothing. Such a watch asks whether it has missed a stop. It
-has if a notice to the lost node was never acknowledged, or if the stop came in a view without that node.
+has if the stop came in a later view than the watch began in, or if a notice to its lost node was never acknowledged.
 """
 
 from __future__ import annotations
@@ -81,20 +81,20 @@ class RecentStops:
 
         notice.add_done_callback(ended)
 
-    async def _on_missed_stops(self, run: list[Any], last_view: int, targets: list[list[Any]]) -> list[str | None]:
+    async def _on_missed_stops(self, run: list[Any] | None, since: int, targets: list[list[Any]]) -> list[str | None]:
         stops = (self._stops.get((name, key)) for name, key in targets)
-        lost = run[0], run[1]
-        return [stop.reason if stop and (stop.view > last_view or lost in stop.unheard) else None for stop in stops]
+        lost = run and (run[0], run[1])
+        return [stop.reason if stop and (stop.view > since or lost in stop.unheard) else None for stop in stops]
 
     async def missed(
-        self, run: Identity, last_view: int, targets: Sequence[Target], nodes: Iterable[str]
+        self, run: Identity | None, since: int, targets: Sequence[Target], nodes: Iterable[str]
     ) -> dict[Target, str]:
-        """Ask `nodes` for the stops of `targets` that a lost node incarnation has missed, and return their reasons.
+        """Ask `nodes` for the stops of `targets` that their watches have missed, and return the reasons.
 
         Args:
-            run: The incarnation that held the watches.
-            last_view: The number of the last view that contained it.
-            targets: The keyed actors that it watched.
+            run: The lost node incarnation that held the watches, if any.
+            since: The number of a view in which the watches existed.
+            targets: The watched keyed actors.
             nodes: The members on which those may have run since.
         """
         reasons: dict[Target, str] = {}
@@ -104,7 +104,7 @@ class RecentStops:
             with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
                 while (batch := left[-BATCH:]) and node in self._host.kinds.members:
                     try:
-                        answers = await self._system.call(node, "missed_stops", [*run], last_view, batch)
+                        answers = await self._system.call(node, "missed_stops", run and [*run], since, batch)
                     except (Unreachable, CallTimeout):
                         await self._host.wait_for_view(next(pauses))
                     else:

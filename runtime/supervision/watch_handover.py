@@ -167,7 +167,7 @@ class WatchHandover:
         if record is not None and record.run == (run[0], run[1]):
             del self._kept[watch_id]
 
-    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity], last_view: int) -> None:
+    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity]) -> None:
         """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
         kinds = self._host.kinds
         parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since
@@ -183,7 +183,7 @@ class WatchHandover:
                     if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
                         owner = self._host.node_id
                     if owner is not None and await self._system.call(owner, "rewatch", *parts, reason):
-                        if reason is not None or (reason := await self._missed_stop(record, last_view)) is None:
+                        if reason is not None or (reason := await self._missed_stop(record)) is None:
                             break
                         continue
                 except CallError as error:
@@ -195,14 +195,12 @@ class WatchHandover:
         finally:
             self._handing.discard(record.id)
 
-    async def _missed_stop(self, record: WatchRecord, last_view: int) -> str | None:
+    async def _missed_stop(self, record: WatchRecord) -> str | None:
         """Return the reason of a keyed target's stop that the lost node has missed; None if there was none."""
-        if record.hint is not None:
+        if record.hint is not None or record.host is None:
             return None
-        kinds = self._host.kinds
-        owner = kinds.owner_or_none(kinds.named(record.target[0]), record.target[1])
-        nodes = [node for node in dict.fromkeys((record.host and record.host[0], owner)) if node]
-        return (await self._lifecycle.stops.missed(record.run, last_view, [record.target], nodes)).get(record.target)
+        stops = await self._lifecycle.stops.missed(record.run, record.since, [record.target], record.host[:1])
+        return stops.get(record.target)
 
     # ---- views -----------------------------------------------------------------------------------
 
@@ -238,6 +236,6 @@ class WatchHandover:
             record = self._kept.get(watch_id)
             if record is not None and record.run not in runs and watch_id not in self._handing:
                 self._handing.add(watch_id)
-                self._host.background(self._hand_to_owner(record, runs, view.number - 1))
+                self._host.background(self._hand_to_owner(record, runs))
                 yield 3 * TASK
             yield CHECK

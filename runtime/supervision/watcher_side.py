@@ -12,8 +12,8 @@ watcher and target, and a notice ends all watches that began before it. To detec
 in which it began, and the owner records the view of the last notice. A watch ends when `on_terminated` starts; a notice
 that is still in a mailbox moves with the watch.
 
-A watch of application code stays on its node. If the cluster removes that node, the watch is registered again once
-the node has rejoined, and asks all members whether a keyed target was stopped meanwhile (`RecentStops`).
+A watch that has followed a keyed target asks whether that was stopped before it arrived (`RecentStops`). A watch of
+application code stays on its node. If the cluster removes that node, the watch asks all members once it has rejoined.
 
 A limited node may not watch remote actors. If a watcher moves to one, the watch stays here and is handed over only
 once it has fired. A target on a limited node is polled.
@@ -77,6 +77,7 @@ class Watch:
         since: The number of the view in which the watch began.
         host: The node incarnation that runs the target; None during the lookup.
         former_hosts: The other nodes with which the watch was registered, while the target ran there.
+        unasked: The nodes that have owned a keyed target while the watch was not registered there.
         seeking: The lookup task, while it runs.
         reason: The reason why the target ended, once known.
         is_handed: Whether a handover to the watcher's new owner is in progress.
@@ -89,6 +90,7 @@ class Watch:
     since: int = 0
     host: Identity | None = None
     former_hosts: tuple[str, ...] = ()
+    unasked: tuple[str, ...] = ()
     seeking: asyncio.Task[None] | None = None
     reason: str | None = None
     is_handed: bool = False
@@ -157,8 +159,8 @@ class WatcherSide:
     def _add(self, watch: Watch) -> int:
         number = next(self._numbers)
         self._watches[number] = watch
+        watch.since = watch.since or self._view_number
         if watch.watcher is not None:
-            watch.since = watch.since or self._view_number
             self._by_watcher.setdefault(watch.watcher, {})[watch.target] = number
         return number
 
@@ -255,9 +257,18 @@ class WatcherSide:
                 except CallError:
                     await self._host.wait_for_view(RETRY_DELAY)
                     continue
+                if watch.ref._node is None and watch.host is not None and watch.since < self._view_number:
+                    self._host.background(self._ask_for_stop(number, watch, (watch.host[0], *watch.unasked)))
+                watch.unasked = ()
                 return
         finally:
             watch.seeking = None
+
+    async def _ask_for_stop(self, number: int, watch: Watch, nodes: tuple[str, ...]) -> None:
+        """Fire a watch whose keyed target was stopped on one of `nodes` before the watch had followed it there."""
+        stops = await self._lifecycle.stops.missed(None, watch.since, [watch.target], dict.fromkeys(nodes))
+        if stops:
+            self._fire_from_afar(number, watch, stops[watch.target])
 
     def _forget(self, number: int) -> None:
         """End a watch, and withdraw it from the nodes with which it is registered."""
@@ -482,15 +493,19 @@ class WatcherSide:
     def _follow_target(self, number: int, runs: set[Identity], unpinned: set[Target]) -> bool:
         """Fire a watch or register it again if its target is lost or has moved; return whether it has."""
         watch, kinds = self._current(number), self._host.kinds
-        if watch is None or watch.seeking is not None or watch.reason is not None:
-            return False  # it has ended, or a lookup or a notice is already in progress
-        name, key = watch.target
-        is_keyed = watch.ref._node is None
+        if watch is None or watch.reason is not None:
+            return False  # it has ended, or its notice is on the way
+        name, is_keyed = watch.target[0], watch.ref._node is None
+        owner = self._owner(watch.target) if is_keyed else None
+        if owner is not None and owner not in (watch.host and watch.host[0], *watch.unasked):
+            watch.unasked += (owner,)
+        if watch.seeking is not None:
+            return False
         if watch.host is None or watch.host not in runs:
             if is_keyed and watch.host and not (kinds.named(name).is_durable or watch.target in unpinned):
                 self._fire(number, "lost")
                 return True
-        elif not is_keyed or kinds.owner_or_none(kinds.named(name), key) in (None, watch.host[0]):
+        elif owner in (None, watch.host[0]):
             return False
         elif watch.host[0] not in watch.former_hosts:
             watch.former_hosts += (watch.host[0],)  # it still reports an end during the target's last turn there

@@ -1,4 +1,4 @@
-"""A watch learns of a keyed actor's end that happened while the watcher's node was cut off. In virtual time."""
+"""A watch learns of a keyed actor's end that happened while the watch was not registered with it. In virtual time."""
 
 from __future__ import annotations
 
@@ -133,4 +133,19 @@ async def test_a_keyed_watcher_hears_of_a_stop_before_its_node_was_removed() -> 
         await asyncio.sleep(15)
         assert NOTICES == ["stopped"]
         await heal(c)
+        assert NOTICES == ["stopped"]
+
+
+@pytest.mark.parametrize("by", ["actor", "code"])
+@simulated
+async def test_a_watch_hears_of_a_stop_before_it_has_followed_a_move(by: str) -> None:
+    async with cluster(4) as c:
+        key, watcher = key_on(c, Saved, c.node(1)), c.ref(Watcher, key_on(c, Watcher, c.node(2)))
+        await (watcher.watch(c.node(0).ref(Saved, key)) if by == "actor" else watch_on(c.node(2), Saved, key))
+        await c.block(2, 1.5)
+        leaving = asyncio.ensure_future(c.leave(1))
+        await asyncio.sleep(0.5)
+        await c.node(0).stop(c.node(0).ref(Saved, key))
+        await leaving
+        await asyncio.sleep(5)
         assert NOTICES == ["stopped"]
