@@ -1,6 +1,7 @@
 """`Background`: what the parts of a node need that have nothing to do with activations.
 
-That is its event loop, log, codec and view, its own tasks, and work in slices. `Host` adds the activations.
+That is its event loop, log, codec, view and dead letters, its own tasks, and work in slices. A client has no more than
+this. A node's `Host` adds the activations.
 """
 
 from __future__ import annotations
@@ -14,23 +15,31 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, NodeStopped
 from ringcast.logger import get_logger
 
+from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..flow.scheduler import Scheduler
 from ..flow.slices import Job, run_slice
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
+    from ..flow.dead_letters import DeadLetters
+    from .interfaces import Instrument
     from .kinds import Kinds
 
 
 class Background:
     """The services of one node or client."""
 
-    def __init__(self, node_id: str, kinds: Kinds, codec: Codec) -> None:
+    def __init__(self, node_id: str, kinds: Kinds, codec: Codec, dead: DeadLetters) -> None:
         """Create the services. `loop` is set when the node starts."""
         self.node_id = node_id
         self.loop: asyncio.AbstractEventLoop
         self.codec = codec
+        self.dead = dead
         self.view_number = 0
+        self.busy_seconds = UNREAD_SECONDS
+        """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
+        self.instrument: Instrument | None = None
+        """Set only while the node's timings are being sampled."""
         self.is_leaving = False
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.kinds = kinds
@@ -42,6 +51,10 @@ class Background:
         self._background: dict[asyncio.Task[None], None] = {}
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
+
+    def patience_with(self, peer: str) -> float:
+        """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
+        return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
 
     def view_installed(self) -> None:
         """Wake the callers of `wait_for_view`."""
@@ -99,9 +112,15 @@ class Background:
         self.ended = why
         self._view_changed.set()
 
-    async def _cancel_tasks(self, others: Iterable[asyncio.Task[Any]]) -> None:
-        """Cancel and await the background tasks and `others`, except the running task."""
+    async def stop_background(self) -> None:
+        """Cancel and await the background tasks and those of `_close_tasks`, except the running task."""
+        await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
+        others = self._close_tasks()
         tasks = [task for task in (*self._background, *others) if task is not asyncio.current_task()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _close_tasks(self) -> Iterable[asyncio.Task[Any]]:
+        """Start no more tasks of other kinds, and return those that run."""
+        return ()

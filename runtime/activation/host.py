@@ -25,9 +25,7 @@ from ringcast.errors import NOT_SENT, ActorStopped, CallError, NodeStopped, Ring
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import current_turn
-from ...discovery.lease_gate import Gate
 from ...discovery.partitions.groups import BUILT_IN
-from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Throttle
@@ -50,7 +48,8 @@ from .runner import Runners
 from .streams import Outflow
 
 if TYPE_CHECKING:
-    from .interfaces import Instrument, Lifecycle, Router, Shared
+    from .interfaces import Lifecycle, Router, Shared
+    from .lease import LeaseWatch
 
 T = TypeVar("T")
 
@@ -70,20 +69,14 @@ class Host(Background):
     """The activations of one node."""
 
     def __init__(
-        self,
-        node_id: str,
-        router: Router,
-        kinds: Kinds,
-        codec: Codec,
-        dead: DeadLetters,
+        self, node_id: str, router: Router, kinds: Kinds, codec: Codec, dead: DeadLetters, lease_watch: LeaseWatch
     ) -> None:
         """Create an empty host. The node later sets the attributes that are only annotated here."""
-        super().__init__(node_id, kinds, codec)
+        super().__init__(node_id, kinds, codec, dead)
         self.router = router
-        self.dead = dead
-        self.gate: Gate
+        self.gate = lease_watch.gate
         self.ownership: Ownership
-        self.lease_watch = router.lease_watch
+        self.lease_watch = lease_watch
         self.lifecycle: Lifecycle
         self.shared: Shared
         self.durable_cell: Callable[[Host, Kind, Any], Cell]
@@ -94,13 +87,9 @@ class Host(Background):
         """Draws the jitter of restarts and retries."""
         self.move_seconds = math.inf
         """Seconds that a turn may keep running after its actor was assigned to another node."""
-        self.busy_seconds = UNREAD_SECONDS
-        """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
         self.runners = Runners()
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
-        self.instrument: Instrument | None = None
-        """Set only while the node's timings are being sampled."""
         self.queues = QueueSearch()
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
@@ -173,10 +162,6 @@ class Host(Background):
         """Cancel the turns of an activation that must end. Its children and `on_stop` have time limits of their own."""
         if cell not in self._deactivating:
             cell.cancel_turns()
-
-    def patience_with(self, peer: str) -> float:
-        """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
-        return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
 
     # ---- activating and delivering ----------------------------------------------------------------
 
@@ -618,11 +603,13 @@ class Host(Background):
 
     async def stop_background(self) -> None:
         """End the node's own tasks, and the runners."""
-        await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
+        await super().stop_background()
+        self.runners.handler_tasks.close()
+
+    def _close_tasks(self) -> list[asyncio.Task[Any]]:
         self.runners.close()
         sweep = self._idle_sweep.task
-        await self._cancel_tasks([*([] if sweep is None else [sweep]), *self.runners.tasks])
-        self.runners.handler_tasks.close()
+        return [*([] if sweep is None else [sweep]), *self.runners.tasks]
 
     # ---- for cells ---------------------------------------------------------------------------------
 

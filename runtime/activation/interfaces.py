@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from .carry import Carry
     from .cell import Cell
     from .envelope import Envelope
-    from .lease import LeaseWatch
     from .mailbox import Mailbox
 
 
@@ -28,7 +27,6 @@ class Router(Protocol):
     ask_timeout: float
     stopped: str | None
     """The reason why the node takes no calls; None while it runs."""
-    lease_watch: LeaseWatch
     carry: Carry | None
 
     def trace_of(self, turn: Turn) -> str:

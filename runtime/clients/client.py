@@ -34,15 +34,14 @@ from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
+from ..activation.background import Background
 from ..activation.carry import Carry, checked_variables
-from ..activation.host import Host
 from ..activation.kinds import Kind, Kinds
 from ..activation.lease import LeaseWatch
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..logs.setup import set_up_logs
 from ..routing.deadlines import GATEWAY
-from ..routing.incoming import Incoming
 from ..routing.router import Router
 from ..tasks.api import TaskMethods
 from ..tasks.relay import Relay, through_gateway
@@ -114,8 +113,7 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         credentials = ClientCredentials(credential, secret, cluster)
         self.name = credentials.credential().identity.name
         me = f"client-{self.name}-{uuid.uuid4().hex[:6]}"
-        self._router = router = _Router(me, ask_timeout)
-        router.stopped = f"client {self.name} is not connected; use `async with client:`"
+        self._router = router = _Router(ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES)
         self._relay: Relay | None = None
         self._make_codec = partial(
             Codec,
@@ -128,12 +126,13 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         self._kinds: _Kinds = _Kinds(me, router)
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
-        self._host = host = Host(me, router, self._kinds, self._make_codec(), self.dead_letters)
+        self._host = host = Background(me, self._kinds, self._make_codec(), self.dead_letters)
+        gate = Gate()
+        gate.grant(math.inf)  # a client has no actors, and needs no lease
+        router.prepare(host, LeaseWatch(me, gate, math.inf))
+        router.stopped = f"client {self.name} is not connected; use `async with client:`"
         if variables := checked_variables("Client", carry):
             router.carry = Carry(variables, host.codec)
-        incoming = Incoming(me, host, router)
-        router.host = router.routes.host = host
-        router.routes.incoming = incoming
         limits = PeerLimits(
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,
@@ -166,9 +165,8 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         if self._state != "new":
             raise ConfigError(f"client {self.name} is {self._state}: a client starts once, make a new one")
         self._state = "running"
-        router, host, uplink = self._router, self._host, self._uplink
-        router.loop = router.routes.loop = router.deadlines.loop = asyncio.get_running_loop()
-        host.loop = host.runners.loop = router.loop
+        router, uplink = self._router, self._uplink
+        router.bind(asyncio.get_running_loop())
         self._keeps_real_time.enter_context(real_time(router.loop))
         router.stopped = None
         await uplink.start()
@@ -316,11 +314,7 @@ class _Kinds(Kinds):
 class _Router(Router):
     """A client's router, which sends calls with full names and sealed arguments."""
 
-    def __init__(self, me: str, ask_timeout: float) -> None:
-        self.has_told = False
-        gate = Gate()
-        gate.grant(math.inf)  # a client has no actors, and needs no lease
-        super().__init__(me, ask_timeout, False, IN_FLIGHT_BYTES, IN_FLIGHT_BYTES, gate, LeaseWatch(me, gate, math.inf))
+    has_told = False
 
     def aim(self, ref: ActorRef, message: Message) -> Route:
         """See `Router.aim`. Raise `NodeStopped` if the client is not running."""

@@ -71,7 +71,7 @@ class GatewayLink(Link):
             GATEWAY,
             router.node_id,
             router,
-            router.routes.incoming,
+            None,
             router.host.codec,
             lambda link: uplink.connect(),
             kinds.learn,
@@ -146,6 +146,9 @@ class GatewayLink(Link):
     def _make_frame_filter(self) -> FrameFilter | None:
         return None
 
+    def _end_peers_calls(self) -> None:
+        """Do nothing, because the node makes no calls."""
+
     def _define(self, message: Message) -> None:
         """Do nothing, because a client's calls carry full names."""
 
@@ -175,13 +178,13 @@ class GatewayLink(Link):
                 if call is None:
                     return
                 if type(call) is Call:
-                    self.incoming.streamed(self, call)
+                    self._streamed(call)
                 elif (reader := call.reader()) is not None and (item := self._opened(call, sealed)) is not None:
                     reader.feed(item[0])
             case [wire.END, number]:
                 call = calls.pop(number, None)
                 if call is not None and type(call) is Call:
-                    self.incoming.streamed(self, call)
+                    self._streamed(call)
                 elif call is not None and (reader := call.reader()) is not None:
                     reader.end()
             case [wire.GRANT, class_name, key, node, int() as count]:

@@ -131,7 +131,7 @@ class Guard:
         if self._authorize is not None and self.review is None:
             from .revocation import Review, review_peer_calls  # imported late to avoid an import cycle
 
-            host = link.router.host
+            host = link.incoming.host
             self.review = Review(host, partial(review_peer_calls, host, self, self._cluster))
         if caller.allow is not None:
             return LimitedFilter(self, link, caller, seals).allowed_frames

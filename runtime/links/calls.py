@@ -136,7 +136,14 @@ class Call(asyncio.Future[Any]):
     def refuse(self, wire: list[Any], link: Link | None) -> None:
         """Fail the call with an error in wire format. `link` is its source, or None for this node."""
         assert link is not None, "local errors have a wire form only in calls of clients"
-        self.fail(link.incoming.blamed(self, error_from_wire(wire, link.codec)))
+        self.fail(self.blamed(error_from_wire(wire, link.codec)))
+
+    def blamed(self, error: BaseException) -> BaseException:
+        """Add the call's actor and method to an error that lacks them, and return the error."""
+        if isinstance(error, CallError) and error.actor is None:
+            error.actor, error.method = self.route.name, self.message.name
+            error.args = (f"{error.actor}.{error.method}: {error.args[0]}",)
+        return error
 
     def reader(self) -> Reader | None:
         """Return the stream's consumer, or None if there is none."""

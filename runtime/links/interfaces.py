@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from ...actors.messages import Message
     from ...discovery.lease_gate import Gate
+    from ..activation.background import Background
     from ..activation.envelope import ErrorSink
     from ..activation.host import Host
     from ..activation.kinds import Kind
@@ -64,7 +65,7 @@ class Router(Protocol):
 
     calls: dict[int, Call]
     gate: Gate
-    host: Host
+    host: Background
     in_flight: InFlight
     link_in_flight_bytes: int
     loop: asyncio.AbstractEventLoop
@@ -105,14 +106,6 @@ class Incoming(Protocol):
 
     def lost(self, kind: Kind, message: Message, key: Any, reason: str) -> None:
         """Record a dead letter for a tell that the peer dropped."""
-        ...
-
-    def streamed(self, link: Link, call: Call) -> None:
-        """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
-        ...
-
-    def blamed(self, call: Call, error: BaseException) -> BaseException:
-        """Add the call's actor and method to an error that lacks them, and return the error."""
         ...
 
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:

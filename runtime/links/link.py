@@ -62,7 +62,7 @@ class Link(Outbound):
         peer: str,
         node_id: str,
         router: Router,
-        incoming: Incoming,
+        incoming: Incoming | None,
         codec: Codec,
         connect: Callable[[Link], None],
         learn: Callable[[str, bytes | None], Kind],
@@ -160,8 +160,11 @@ class Link(Outbound):
         if self._gathers == READ:  # closed in the middle of a read, so `end_read` may never be called
             self._gathers = NO
         connection.close()
-        self.incoming.link_lost(self)
+        self._end_peers_calls()
         self.router.routes.link_down(self, why)
+
+    def _end_peers_calls(self) -> None:
+        self.incoming.link_lost(self)
 
     def _report_unconfirmed(self, why: str) -> None:
         """Record the tells that a closed connection may have lost as dead letters. A peer that says BYE reads on."""
@@ -415,13 +418,13 @@ class Link(Outbound):
                 if call is not None and (stream := call.reader()) is not None:
                     stream.feed(frame[2])
                 elif call is not None and type(call) is Call:
-                    self.incoming.streamed(self, call)
+                    self._streamed(call)
             case wire.END:
                 call = calls.pop(frame[1], None)
                 if call is not None and (stream := call.reader()) is not None:
                     stream.end()
                 elif call is not None and type(call) is Call:
-                    self.incoming.streamed(self, call)
+                    self._streamed(call)
             case wire.PULL:
                 self.incoming.pull(self, frame[1], frame[2])
             case wire.CANCEL:
@@ -449,6 +452,17 @@ class Link(Outbound):
                 self.has_sent_bye = True
             case _:
                 raise CodecError(f"a frame of unknown kind {code!r}")
+
+    def _streamed(self, call: Call) -> None:
+        """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
+        self.router.calls.pop(call.number, None)
+        call.fail(
+            TypeError(
+                f"{call.route.name}.{call.message.name} streams its reply, and its class is not imported on node "
+                f"{self.node_id}: import it there, and iterate"
+            )
+        )
+        self.send_cancel(call.message, call.number, call.route.key, False)
 
     def _learn_message(self, number: int, class_name: str, name: str, streams: bool, blob: bytes | None) -> None:
         if len(self.messages) >= wire.DEFINITIONS:

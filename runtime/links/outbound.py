@@ -86,15 +86,16 @@ class Outbound:
         peer: str,
         node_id: str,
         router: Router,
-        incoming: Incoming,
+        incoming: Incoming | None,
         codec: Codec,
         blob: Callable[[str], bytes | None],
     ) -> None:
-        """Create a sender that is not connected yet."""
+        """Create a sender that is not connected yet. `incoming` is None on a client, which answers no calls."""
         self.peer = peer
         self.node_id = node_id
         self.router = router
-        self.incoming = incoming
+        if incoming is not None:
+            self.incoming = incoming
         self.loop = router.loop
         self.gate = router.gate
         self.lease_watch = router.lease_watch
@@ -325,7 +326,7 @@ class Outbound:
                     call = self.router.calls.pop(number, None)
                     error = self.lease_watch.suppressed(NOT_SENT)
                     if call is not None:
-                        call.fail(self.incoming.blamed(call, error))
+                        call.fail(call.blamed(error))
                 case Told(message_number):
                     self._record_dropped_tell(self._defined[message_number])
                 case None:
@@ -333,7 +334,7 @@ class Outbound:
 
     def _record_dropped_tell(self, message: Message) -> None:
         error = self.lease_watch.suppressed(NOT_SENT)
-        self.incoming.host.dead.add(message.class_name, message.name, str(error))
+        self.router.host.dead.add(message.class_name, message.name, str(error))
 
     def _suppressed_reply(self, number: int) -> bytes:
         """Return the error frame that replaces a suppressed reply, and stop the call's stream, if any."""
@@ -426,7 +427,7 @@ class Outbound:
             case Request(number):
                 call = self.router.calls.pop(number, None)
                 if call is not None:
-                    call.fail(self.incoming.blamed(call, self.lease_watch.suppressed(NOT_SENT)))
+                    call.fail(call.blamed(self.lease_watch.suppressed(NOT_SENT)))
             case Told(message_number):
                 self._record_dropped_tell(self._defined[message_number])
 

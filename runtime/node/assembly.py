@@ -45,21 +45,22 @@ from .options import Options, is_default_store
 
 
 def new_router(config: NodeConfig) -> Router:
-    """Return a router for `Parts` to initialise. Its class decides whether the node traces.
+    """Return the router for all runs of a node. Its class decides whether the node traces.
 
     Raises:
         ConfigError: If ``RINGCAST_TRACING`` is invalid, or tracing is on and OpenTelemetry is not installed.
     """
     given = (variable("RINGCAST_TRACING") or "0") if config.tracing is None else str(config.tracing)
+    settings = config.ask_timeout, config.copy_local, config.in_flight_bytes, config.link_in_flight_bytes
     if given.lower() in ("0", "false", "no", "off"):
-        return Router.__new__(Router)
+        return Router(*settings)
     if given.lower() not in ("1", "true", "yes", "on"):
         raise ConfigError(f"RINGCAST_TRACING={given!r}: it takes 1 or 0")
     try:
         from ..tracing.router import TracingRouter
     except ModuleNotFoundError as error:
         raise ConfigError(f"tracing needs {error.name}: pip install 'ringcast[otel]'") from None
-    return TracingRouter.__new__(TracingRouter)
+    return TracingRouter(*settings)
 
 
 class Parts:
@@ -75,7 +76,7 @@ class Parts:
         dead_letters: DeadLetters,
         shared: Shared,
     ) -> None:
-        """Create the parts. `router` is initialised again in place, because refs of an earlier run are bound to it."""
+        """Create the parts. `router` outlives the run, because refs are bound to it."""
         self.options, self.config, self.router = options, config, router
         self.trust = options.trust
         self.node_id = options.trust.node_id
@@ -83,19 +84,6 @@ class Parts:
         self.gate = gate = Gate()
         self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease)
         self.groups = groups = Groups(self.options.quorum)
-        earlier = getattr(router, "routes", None)
-        Router.__init__(
-            router,
-            self.node_id,
-            config.ask_timeout,
-            config.copy_local,
-            config.in_flight_bytes,
-            config.link_in_flight_bytes,
-            gate,
-            lease_watch,
-        )
-        if earlier is not None:  # invalidate the routes that refs cached in the earlier run
-            router.routes.version = earlier.version + 1
         allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
         self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
         kinds = Kinds(self.node_id, router, allows_pickle, groups)
@@ -104,16 +92,17 @@ class Parts:
             from ..tracing.host import TracingHost
 
             make_host = partial(TracingHost, store=lambda: self.store, has_keys=config.trace_keys)
-        self.host = host = make_host(self.node_id, router, kinds, self.codec, dead_letters)
+        self.host = host = make_host(self.node_id, router, kinds, self.codec, dead_letters, lease_watch)
+        router.prepare(host, lease_watch)
+        router.local = host
         self.ownership = ownership = Ownership(self.node_id, kinds, gate, lease_watch)
-        host.gate, host.ownership, host.move_seconds, ownership.host = gate, ownership, profile.drain, host
+        host.ownership, host.move_seconds, ownership.host = ownership, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
         self.incoming = incoming = Incoming(self.node_id, host, router)
         self.peers = Peers(self.trust, config, self.codec, plain, router, host, incoming)
         self.system = system = NodeCalls(self.node_id, router, host, config.ask_timeout)
         system.peers = self.peers
         routes = router.routes
-        router.host = routes.host = host
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
         incoming.peers, incoming.verbs = self.peers, system.verbs
         incoming.seals = seals = self._make_seals()
@@ -155,8 +144,8 @@ class Parts:
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:
         """Give the parts the event loop on which the node starts."""
-        self.router.loop = self.router.routes.loop = self.router.deadlines.loop = loop
-        self.host.loop = self.host.runners.loop = self.lease_watch.loop = loop
+        self.router.bind(loop)
+        self.host.runners.loop = self.lease_watch.loop = loop
 
     def _make_codec(self, allow_pickle: bool) -> Codec:
         return Codec(

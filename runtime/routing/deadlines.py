@@ -100,6 +100,10 @@ class Deadlines:
         finally:
             del self._tellers[accepted]
 
+    def is_over(self, call: Call) -> bool:
+        """Return whether a pending call's time has run out, so that a sweep will fail it."""
+        return call.deadline <= monotonic() or call.number in self._asked
+
     def stop(self) -> None:
         """Cancel the next sweep."""
         if self._sweeper is not None:

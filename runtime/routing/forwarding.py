@@ -20,7 +20,7 @@ from ..links.sealed_calls import PASSING, SealedReplies
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..activation.kinds import Kind
     from ..links.link import Link
 
@@ -31,12 +31,12 @@ class ForwardedParcel(Parcel):
     __slots__ = ("_host", "_link", "envelope", "hops", "key", "kind", "once")
 
     def __init__(
-        self, host: Host, link: Link, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None
+        self, host: Background, link: Link, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
         """Wrap a message for forwarding.
 
         Args:
-            host: This node's host.
+            host: This node's services.
             link: The link to the new owner, connected or not.
             kind: The actor's class.
             key: The actor's key.

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..links.authorization import Guard
-    from ..links.calls import Call, Parcel
+    from ..links.calls import Parcel
     from ..links.link import Link
     from ..links.peers import Peers
     from .router import Router
@@ -315,24 +315,6 @@ class Incoming:
         message, *_ = parcel.envelope
         name = display(parcel.kind.name, parcel.key)
         parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=message.name))
-
-    def blamed(self, call: Call, error: BaseException) -> BaseException:
-        """Add the call's actor and method to an error that lacks them, and return the error."""
-        if isinstance(error, CallError) and error.actor is None:
-            error.actor, error.method = call.route.name, call.message.name
-            error.args = (f"{error.actor}.{error.method}: {error.args[0]}",)
-        return error
-
-    def streamed(self, link: Link, call: Call) -> None:
-        """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
-        self.router.calls.pop(call.number, None)
-        call.fail(
-            TypeError(
-                f"{call.route.name}.{call.message.name} streams its reply, and its class is not imported on node "
-                f"{self.node_id}: import it there, and iterate"
-            )
-        )
-        link.send_cancel(call.message, call.number, call.route.key, False)
 
     # ---- cancels and streams -------------------------------------------------------------------------
 

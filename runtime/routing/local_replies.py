@@ -99,5 +99,5 @@ class LocalSink:
         for _, number, _ in held:
             call = router.calls.get(number)
             if call is not None:
-                self.fail(number, router.routes.incoming.blamed(call, router.lease_watch.suppressed()))
-                router.host.stop_stream(self, number)
+                self.fail(number, call.blamed(router.lease_watch.suppressed()))
+                router.local.stop_stream(self, number)

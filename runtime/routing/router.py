@@ -49,7 +49,7 @@ from .routes import Routes
 from .streams import StreamReader
 
 if TYPE_CHECKING:
-    from ...discovery.lease_gate import Gate
+    from ..activation.background import Background
     from ..activation.carry import Carry
     from ..activation.cell import Cell
     from ..activation.host import Host
@@ -70,39 +70,47 @@ class Router:
 
     is_tracing = False
 
-    def __init__(
-        self,
-        node_id: str,
-        ask_timeout: float,
-        copy_local: bool,
-        in_flight_bytes: int,
-        link_in_flight_bytes: int,
-        gate: Gate,
-        lease_watch: LeaseWatch,
-    ) -> None:
-        """Create a stopped router. `host` and `loop` must be set before the first call."""
-        self.node_id = node_id
-        self.gate = gate
-        self.lease_watch = lease_watch
-        self.loop: asyncio.AbstractEventLoop
-        self.ask_timeout = ask_timeout = min(ask_timeout, TIMEOUT_MAX)
+    def __init__(self, ask_timeout: float, copy_local: bool, in_flight_bytes: int, link_in_flight_bytes: int) -> None:
+        """Keep the settings. `prepare` must be called before use."""
+        self.ask_timeout = min(ask_timeout, TIMEOUT_MAX)
         self.copy_local = copy_local
+        self.link_in_flight_bytes = link_in_flight_bytes
+        self._in_flight_bytes = in_flight_bytes
+        self.loop: asyncio.AbstractEventLoop
+        self.local: Host
+        """The activations of a node. A client has none, for each of its routes leads to a link."""
+
+    def prepare(self, host: Background, lease_watch: LeaseWatch) -> None:
+        """Get ready for one run of a node or client, in the stopped state. Refs stay bound from one run to the next.
+
+        Args:
+            host: The services of this run.
+            lease_watch: Watches the lease, without which no turn has an effect.
+        """
+        earlier = self.routes.version if hasattr(self, "routes") else 0
+        self.host = host
+        self.node_id = node_id = host.node_id
+        self.gate, self.lease_watch = lease_watch.gate, lease_watch
         self.carry: Carry | None = None
-        self.host: Host
         # Start at a random number, so that a late reply to an earlier run of this node matches no call.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
         self.calls: dict[int, Call] = {}
-        self.routes = Routes(node_id, self.calls, lease_watch)
-        self.this_thread = self.routes.this_thread
-        self.in_flight = InFlight(in_flight_bytes)
-        self.link_in_flight_bytes = link_in_flight_bytes
-        self.sink = self.routes.sink = LocalSink(self, node_id)
+        routes = Routes(host, self.calls, lease_watch, lambda call: self.deadlines.is_over(call))
+        self.routes: Routes = routes
+        routes.version += earlier  # which outdates the routes that refs have cached
+        self.this_thread = routes.this_thread
+        self.in_flight = InFlight(self._in_flight_bytes)
+        self.sink = routes.sink = LocalSink(self, node_id)
         self.holding: dict[object, weakref.WeakSet[StreamReader]] = {}
         """The open streams that occupy an actor, by the task or turn that reads them and the actor."""
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
-        self.deadlines = Deadlines(
-            node_id, self.calls, self._ask_where, self.routes.slow, self.routes.crowded, ask_timeout
+        self.deadlines: Deadlines = Deadlines(
+            node_id, self.calls, self._ask_where, routes.slow, routes.crowded, self.ask_timeout
         )
+
+    def bind(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Use the event loop on which the node or client starts."""
+        self.loop = self.host.loop = self.routes.loop = self.deadlines.loop = loop
 
     # ---- the verbs -----------------------------------------------------------------------------
 
@@ -159,7 +167,7 @@ class Router:
             if type(arg) not in SCALARS:
                 envelope = (message, *self.isolate_arguments(args, kwargs or {}, route, message), *envelope[3:])
                 break
-        host = self.host
+        host = self.local
         cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
         value = NOT_NOW
         has_time = now < host.inline_until or host.open_window(now)
@@ -423,7 +431,7 @@ class Router:
         if call is None:
             return
         if call.link is None:
-            self.host.pull(self.sink, number, count)
+            self.local.pull(self.sink, number, count)
         else:
             call.link.send_frame([wire.PULL, number, count])
 
@@ -461,7 +469,7 @@ class Router:
         """
         route = call.route
         if call.link is None:
-            return self.host.cancel(route.kind, route.key, self.sink, number, expired)
+            return self.local.cancel(route.kind, route.key, self.sink, number, expired)
         if call.link.is_up:
             call.link.send_cancel(call.message, number, route.key, expired)
         return True
@@ -527,7 +535,7 @@ class Router:
     def _activated(self, route: Route, message: Message) -> Cell | None:
         """Activate the target of a tell. If the actor has stopped, record a dead letter and return None."""
         try:
-            return self.host.activate(route.kind, route.key)
+            return self.local.activate(route.kind, route.key)
         except ActorStopped as error:
             self.host.dead.add(route.name, message.name, str(error))
             return None
@@ -551,7 +559,7 @@ class Router:
         """See `Caller.watch`."""
         if self.stopped is None:
             self.require_loop("watching")
-        return await self.host.lifecycle.watch(ref, notice)
+        return await self.local.lifecycle.watch(ref, notice)
 
     def stats(self) -> dict[str, int | float]:
         """Return the router's counters by name."""

@@ -14,7 +14,7 @@ import asyncio
 import math
 import threading
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -35,7 +35,7 @@ from .node_calls import SYSTEM
 from .resending import may_run_again, queue_again
 
 if TYPE_CHECKING:
-    from ..activation.host import Host
+    from ..activation.background import Background
     from ..activation.kinds import Kind
     from ..activation.lease import LeaseWatch
     from ..links.link import Link
@@ -98,10 +98,19 @@ class ThreadVersion(threading.local):
 class Routes:
     """One node's routes and their queued messages."""
 
-    def __init__(self, node_id: str, calls: dict[int, Call], lease_watch: LeaseWatch) -> None:
-        """Create an empty table. The attributes that are only declared here must be set before the first call."""
+    def __init__(
+        self, host: Background, calls: dict[int, Call], lease_watch: LeaseWatch, is_over: Callable[[Call], bool]
+    ) -> None:
+        """Create an empty table. The attributes that are only declared here must be set before the first call.
+
+        Args:
+            host: The services of the node or client.
+            calls: Its pending calls, by number.
+            lease_watch: Watches its lease.
+            is_over: Returns whether a call's time has run out.
+        """
         self.loop: asyncio.AbstractEventLoop
-        self.host: Host
+        self.host = host
         self.peers: Linked
         self.incoming: Incoming
         self.sink: Sink
@@ -111,7 +120,8 @@ class Routes:
         """Incremented with each view. A route with another version is stale."""
         self.this_thread = ThreadVersion()
         self.view_number = 0
-        self._node_id = node_id
+        self._node_id = host.node_id
+        self._is_over = is_over
         self._lease_watch = lease_watch
         self._calls = calls
         self._routes: dict[tuple[str, Any, str | None], Route] = {}
@@ -662,7 +672,11 @@ class Routes:
         self.loop.call_later(REROUTE_TIMEOUT, lose)
 
     def _resend(self, calls: list[Call], *, is_ahead: bool) -> None:
-        """Resend calls, to the same owner once it reconnects or to the next owner; ahead of queued messages or not."""
+        """Resend calls, to the same owner once it reconnects or to the next owner; ahead of queued messages or not.
+
+        A call whose time has run out is left to expire. Its frame would give it the whole time again.
+        """
+        calls = [call for call in calls if not self._is_over(call)]
         for call in reversed(calls) if is_ahead else calls:
             call.route = self._stored(call.route)  # the actor may have been local when it was called
             queue_again(call, is_ahead=is_ahead)

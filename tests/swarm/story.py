@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from typing import Any
+from unittest import mock
 
 from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
@@ -23,6 +24,8 @@ LOAD = 12.0
 
 REST_MAX = 90.0
 LIMIT = 600.0
+LETTERS = 100_000
+"""Dead letters that each process keeps: all of them, for the checks count them."""
 HOSTS = [module.__name__ for module in (accounts, actors, calls, chats, long_work)]
 
 Verdict = dict[str, list[str]]
@@ -81,7 +84,7 @@ def _config(**options: Any) -> NodeConfig:
         "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
     }
     options |= limits if "limits" in record.on else {}
-    return NodeConfig(ask_timeout=TIMEOUT, dead_letters=100_000, root=actors.TIRELESS, **options)
+    return NodeConfig(ask_timeout=TIMEOUT, dead_letters=LETTERS, root=actors.TIRELESS, **options)
 
 
 async def _load(c: Cluster, seconds: float) -> None:
@@ -97,7 +100,8 @@ async def _load(c: Cluster, seconds: float) -> None:
     for node in c.nodes:
         await node.run(start_load)
     if "clients" in record.on:
-        client = await c.client(ask_timeout=TIMEOUT, carry=_options()["carry"])
+        with mock.patch("ringcast.runtime.clients.client.DEAD_LETTERS_KEPT", LETTERS):  # a client has no such option
+            client = await c.client(ask_timeout=TIMEOUT, carry=_options()["carry"])
         await client.run(start_load)
     await Faults(c, seconds).run()
     record.is_loading = False

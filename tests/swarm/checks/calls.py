@@ -83,7 +83,6 @@ def order() -> Iterator[Violation]:
         # After a connection has ended, ringcast repeats some asks. If a mailbox dropped the first attempt, what has run
         # is the second, which was sent later.
         was_dropped = isinstance(call.outcome, MailboxFull) and not call.is_refused
-        was_dropped |= isinstance(call.outcome, CallTimeout) and "an earlier attempt was sent" in str(call.outcome)
         if (
             call.runs
             and call.tries == 1

@@ -1,11 +1,14 @@
-"""Many asks on a closed connection fail in slices."""
+"""Many asks on a closed connection fail in slices, and none is repeated once its time is over."""
 
 from __future__ import annotations
 
 import asyncio
 
-from ringcast import MAYBE_EXECUTED, Actor, CallError, Unreachable, submit
+import pytest
+
+from ringcast import MAYBE_EXECUTED, Actor, CallError, CallTimeout, Unreachable, handler, submit, using
 from ringcast.runtime.flow.slices import TASKS_PER_SLICE
+from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import REMOTE, Place, raised
 from tests.unit.runtime.simulated_places import in_virtual_time
 
@@ -49,3 +52,31 @@ async def test_all_fail_if_the_node_leaves_meanwhile(place: Place) -> None:
         error = await raised(call)
         assert isinstance(error, CallError)
         assert error.certainty == MAYBE_EXECUTED
+
+
+class Reader(Actor):
+    def __init__(self) -> None:
+        self.reads = 0
+
+    @handler(read_only=True)
+    async def read(self) -> None:
+        self.reads += 1
+        await asyncio.sleep(10)
+
+    async def count(self) -> int:
+        return self.reads
+
+
+@simulated
+async def test_a_read_whose_time_is_over_is_not_repeated() -> None:
+    async with cluster(3) as c:
+        reader = next(ref for key in range(99) if c.owner(ref := c.node(0).ref(Reader, key)) is c.node(1))
+        reading = asyncio.ensure_future(using(reader, timeout=0.5).read())
+        await asyncio.sleep(0.1)
+        await c.pause(0)
+        await c.reset(0, 1)
+        await asyncio.sleep(0.8)
+        await c.resume(0)
+        with pytest.raises(CallTimeout):
+            await reading
+        assert await reader.count() == 1
