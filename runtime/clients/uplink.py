@@ -122,11 +122,13 @@ class GatewayLink(Link):
         """Send a call. It may have been packed before it was known which node would get it."""
         super().send(message, frame if self.takes_carried else without_carried(frame))
 
-    def send_bulk(self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False) -> None:
+    def send_bulk(
+        self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False, then: Callable[[], None] | None = None
+    ) -> None:
         """Send a large call; see `send`."""
         if not self.takes_carried:
             parcel.frame = without_carried(parcel.frame)
-        super().send_bulk(parcel, route, may_be_held=may_be_held)
+        super().send_bulk(parcel, route, may_be_held=may_be_held, then=then)
 
     def say_bye(self) -> None:
         """Tell the node that no more calls follow. It confirms the last tells before it closes the connection."""

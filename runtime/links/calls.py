@@ -12,13 +12,14 @@ import weakref
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError, CodecError
+from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError, CodecError, StoreError
 
 from ...actors.messages import Message
 from ..codec.exceptions import error_from_wire
 from ..transport.frames import PIECE_BYTES
 
 if TYPE_CHECKING:
+    from ..activation.kinds import Kind
     from ..codec.codec import Codec
     from .link import Link
     from .route import Route
@@ -84,6 +85,15 @@ class Parcel:
         return len(self.frame) >= PIECE_BYTES or bool(self.buffers)
 
 
+class Forwarded(Parcel):
+    """A message that this node passes on to its actor's node."""
+
+    __slots__ = ("key", "kind")
+
+    kind: Kind
+    key: Any
+
+
 class Call(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""
 
@@ -120,9 +130,12 @@ class Call(asyncio.Future[Any]):
 
     def _for_all_attempts(self, error: BaseException) -> BaseException:
         """Return the error of the whole call, given that of its last attempt."""
-        if isinstance(error, CallError) and error.certainty is NOT_SENT and self._is_resent:
+        if isinstance(error, CallError | StoreError) and error.certainty is NOT_SENT and self._is_resent:
             error = copy.copy(error)  # other calls may share it
-            error.args, error.certainty = (f"{error.args[0]}; an earlier attempt was sent",), MAYBE_EXECUTED
+            error.args, error.certainty = (
+                (f"{error.args[0]}; an earlier attempt was sent, and may take effect",),
+                MAYBE_EXECUTED,
+            )
         return error
 
     def fail(self, error: BaseException) -> None:

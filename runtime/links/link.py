@@ -8,7 +8,8 @@ does the sending.
 from __future__ import annotations
 
 import contextlib
-from collections import OrderedDict
+import itertools
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -36,7 +37,7 @@ from ..flow.trickle import Trickle
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
 from ..transport.turn_effects import outline
-from .calls import Call, Parcel, unencodable
+from .calls import Call, Forwarded, unencodable
 from .outbound import NO, READ, Outbound
 from .receipts import Receipts, may_be_tell
 from .route import Route
@@ -80,7 +81,10 @@ class Link(Outbound):
         self.routes: dict[Route, None] = {}
         self.open_routes: dict[Route, None] = {}
         """The routes that may have credit on the fast path, which backpressure must take away."""
-        self.backlog: list[Parcel] = []
+        self.backlog: list[Forwarded] = []
+        """The forwarded messages that wait for a connection."""
+        self._forwarding: dict[tuple[Kind, Any], deque[Forwarded]] = {}
+        """By actor: the forwarded messages that wait behind a large one, which they would overtake."""
         self.messages: dict[int, tuple[Kind, Message]] = {}
         self.cancelled: OrderedDict[int, float] = OrderedDict()
         self.received = 0
@@ -126,12 +130,8 @@ class Link(Outbound):
         self.account.reset()
         self.is_up = True
         self.trouble = ""
-        backlog, self.backlog = self.backlog, []
-        for parcel in backlog:
-            if parcel.buffers or len(parcel.frame) >= wire.PIECE_BYTES:
-                self.send_bulk(parcel, None)
-            else:
-                self.send(parcel.message, parcel.frame)
+        for parcel in self.take_backlog():
+            self.forward(parcel)
         self.router.routes.release(self)
         self._send_kept()
 
@@ -157,6 +157,9 @@ class Link(Outbound):
         self._report_unconfirmed(why)
         self._out.clear()
         self._behind.clear()
+        self.backlog = self.take_backlog()
+        if self.backlog:
+            self.connect_soon()
         if self._gathers == READ:  # closed in the middle of a read, so `end_read` may never be called
             self._gathers = NO
         connection.close()
@@ -190,6 +193,34 @@ class Link(Outbound):
         elif self.receipts is not None:
             self.receipts.confirmed()
 
+    def forward(self, parcel: Forwarded) -> None:
+        """Pass a message on to the peer, after the earlier ones for the same actor."""
+        actor = parcel.kind, parcel.key
+        if not self.is_up:
+            self.backlog.append(parcel)
+            self.connect_soon()
+        elif actor in self._forwarding:
+            self._forwarding[actor].append(parcel)
+        else:
+            waiting = self._forwarding[actor] = deque([parcel])
+            self._send_forwarded(actor, waiting)
+
+    def _send_forwarded(self, actor: tuple[Kind, Any], waiting: deque[Forwarded]) -> None:
+        while waiting and self._forwarding.get(actor) is waiting:  # false once the connection has ended
+            parcel = waiting.popleft()
+            if parcel.is_large:
+                self.send_bulk(parcel, None, then=partial(self._send_forwarded, actor, waiting))
+                return
+            self.send(parcel.message, parcel.frame)
+        if self._forwarding.get(actor) is waiting:
+            del self._forwarding[actor]
+
+    def take_backlog(self) -> list[Forwarded]:
+        """Remove and return the forwarded messages of which nothing has been sent."""
+        unsent = [*itertools.chain.from_iterable(self._forwarding.values()), *self.backlog]
+        self.backlog, self._forwarding = [], {}
+        return unsent
+
     def connect_soon(self) -> None:
         """Start connecting in the background, if necessary."""
         self._connect(self)
@@ -197,7 +228,7 @@ class Link(Outbound):
     @property
     def owes(self) -> bool:
         """Whether any data is still waiting to be sent."""
-        return bool(self.backlog or self._out or self._kept) or (
+        return bool(self.backlog or self._forwarding or self._out or self._kept) or (
             self.connection is not None and self.connection.is_sending
         )
 

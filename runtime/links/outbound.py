@@ -366,14 +366,16 @@ class Outbound:
             f"({self.max_message} bytes): send less at once, or raise NodeConfig(max_message_bytes=…) on both"
         )
 
-    def send_bulk(self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False) -> None:
-        """Send a large message in pieces. If it `may_be_held`, it does not begin under backpressure."""
+    def send_bulk(
+        self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False, then: Callable[[], None] | None = None
+    ) -> None:
+        """Send a large message in pieces, and `then` call back. If it `may_be_held`, backpressure delays its start."""
         if parcel.message.number not in self._defined:
             self._define(parcel.message)
         effect: Effect | None = None
         if parcel.is_nested:
             effect = Request(parcel.number) if parcel.number else Told(parcel.message.number)
-        self._send_parts(parcel.frame, parcel.buffers or [], route, may_be_held=may_be_held, effect=effect)
+        self._send_parts(parcel.frame, parcel.buffers or [], route, then, may_be_held, effect=effect)
 
     def _send_parts(
         self,

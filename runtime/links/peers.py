@@ -24,7 +24,7 @@ from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
 from ...actors.naming import main_module_name
-from ...discovery.member import View
+from ...discovery.member import Member, View
 from ...discovery.transport.sockets import fail_fast
 from ...security.audit import audit_refusal
 from ...security.channels import LINKS
@@ -52,6 +52,9 @@ FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
 LINGER = 1.0
 """Seconds a leaving node waits for its peers' last messages, and for its own to be written."""
+
+REMOVED_MAX = 1024
+"""The number of removed members that a node remembers."""
 
 
 class Peers:
@@ -92,8 +95,10 @@ class Peers:
         """Links to members that have left, kept open for their last messages."""
         self._greeting = PendingHandshakes(config, lambda: self._kinds.members)
         self._renewals = CertificateRenewal(trust, config.handshake_timeout)
-        self._known: dict[str, bool] = {}
-        """Whether each member is leaving, by node id."""
+        self._known: dict[str, Member] = {}
+        """The members of the last view, by node id."""
+        self._removed: dict[str, int] = {}
+        """The incarnations of the last members that were removed without leaving, by node id."""
         self.on_up: Callable[[str], None] = lambda node_id: None
         """Called with a peer's id when it is connected."""
         self._expired: set[str] = set()
@@ -137,6 +142,10 @@ class Peers:
         """Return whether a member's certificate has expired, so that it cannot be connected."""
         return node_id in self._expired
 
+    def is_removed(self, link: Link) -> bool:
+        """Return whether a peer is an incarnation that the cluster has removed. It may not know that yet."""
+        return 0 < link.incarnation <= self._removed.get(link.peer, 0)
+
     def _mark_expired(self, node_id: str) -> None:
         if node_id in self._known and node_id not in self._expired:
             self._expired.add(node_id)
@@ -153,10 +162,13 @@ class Peers:
 
     def install(self, view: View) -> None:
         """Apply a view: drop links to removed members, and to peers with an old incarnation or the wrong key."""
-        members = {member.id: member.leaving for member in view.members}
+        members = {member.id: member for member in view.members}
         for gone in sorted(self._known.keys() - members):
-            self._drop(gone, has_left=self._known[gone])
+            self._drop(gone, has_left=self._known[gone].leaving)
+            if not self._known[gone].leaving:
+                self._removed[gone] = self._known[gone].incarnation
         self._known = members
+        self._removed = {node: run for node, run in list(self._removed.items())[-REMOVED_MAX:] if node not in members}
         self._expired &= members.keys()
         self.trust.seated = frozenset(members)
         for member in view.members:
@@ -253,8 +265,7 @@ class Peers:
         link = self.links.pop(node_id, None)
         if link is None:
             return
-        backlog, link.backlog = link.backlog, []
-        for parcel in backlog:  # never sent: the next owner gets them
+        for parcel in link.take_backlog():  # never sent: the next owner gets them
             self.incoming.place_again(parcel)
         if has_left and link.is_up:
             # The peer keeps forwarding messages until it receives BYE, and then closes the connection.
@@ -280,8 +291,7 @@ class Peers:
         """Handle a lost lease: fail the messages waiting to be forwarded to unconnected nodes."""
         for link in list(self.links.values()):
             if not link.is_up:
-                backlog, link.backlog = link.backlog, []
-                for parcel in backlog:
+                for parcel in link.take_backlog():
                     why = f"node {self.node_id}, to which it was sent, is cut off from the majority of its cluster"
                     self.incoming.undeliverable(parcel, why)
 
@@ -475,9 +485,8 @@ class Peers:
         """Send BYE and close all connections."""
         await self.wait_until_sent()
         for link in self.links.values():
-            for parcel in link.backlog:
+            for parcel in link.take_backlog():
                 self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could forward the message")
-            link.backlog.clear()
         self._stopped = True
         for dialling in list(self._dials.values()):
             dialling.cancel()

@@ -15,7 +15,7 @@ from ringcast.errors import CodecError
 from ...actors.ref import display
 from ..activation.envelope import Envelope
 from ..activation.streams import StreamDeadline
-from ..links.calls import Parcel
+from ..links.calls import Forwarded
 from ..links.sealed_calls import PASSING, SealedReplies
 from ..transport import frames as wire
 
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from ..links.link import Link
 
 
-class ForwardedParcel(Parcel):
+class ForwardedParcel(Forwarded):
     """A parcel to forward, whose `frame` and `buffers` are created on first access."""
 
-    __slots__ = ("_host", "_link", "envelope", "hops", "key", "kind", "once")
+    __slots__ = ("_host", "_link", "envelope", "hops", "once")
 
     def __init__(
         self, host: Background, link: Link, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None

@@ -374,6 +374,11 @@ class Incoming:
             )
             return
 
+        if self.peers.is_removed(link):  # its supervisors have successors, whose children it must not stop
+            why = f"node {self.node_id} takes no orders from node {link.peer}, which the cluster has removed"
+            link.fail(number, Unreachable(why, certainty=NOT_SENT, node=self.node_id))
+            return
+
         async def answer() -> None:
             try:
                 value = await run(*args)

@@ -277,13 +277,17 @@ class Routes:
                 self._refuse_all(route)
 
     def fenced(self) -> None:
-        """Fail the queued messages that turns sent before this node was fenced."""
+        """Fail the queued messages that turns sent before this node was fenced, and its queued calls to other nodes.
+
+        The next connection would carry them in the name of the node's next incarnation.
+        """
         for route in list(self._queueing):
             if not route.waiting:
                 continue
-            nested = [parcel for parcel in route.waiting if parcel.is_nested]
-            route.waiting = deque(parcel for parcel in route.waiting if not parcel.is_nested)
-            for parcel in nested:
+            is_system = route.kind.name == SYSTEM
+            outdated = [parcel for parcel in route.waiting if parcel.is_nested or is_system]
+            route.waiting = deque(parcel for parcel in route.waiting if not (parcel.is_nested or is_system))
+            for parcel in outdated:
                 self._refuse(parcel, self._lease_watch.suppressed(NOT_SENT))
 
     def _refuse(self, parcel: Parcel, error: BaseException) -> None:
@@ -725,13 +729,7 @@ class Routes:
                     self._calls[number].link = link
             else:  # even if the caller's node is the new owner: its call must survive losing the link to this node
                 self.peers.link(sink.peer).send_frame([wire.MOVED, number, owner, self.view_number])
-        if not link.is_up:
-            link.backlog.append(parcel)
-            link.connect_soon()
-        elif parcel.is_large:
-            link.send_bulk(parcel, None)
-        else:
-            link.send(parcel.message, parcel.frame)
+        link.forward(parcel)
 
     def moved(self, number: int, node: str, view: int) -> None:
         """Record that a peer forwarded a pending call to `node` under view number `view`."""

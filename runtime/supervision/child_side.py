@@ -197,13 +197,16 @@ class ChildSide:
             if not is_spawned(key):
                 self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
             return None
+        me = self._lifecycle.registry.me
         cell.retire(reason)
         if is_supervised:
             require_spawn_state(cell).is_stopped_by_parent = True
             self._cancel_turns_later(cell)
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)
-        await self._lifecycle.spawner.reported(name, key)
+        is_recorded = await self._lifecycle.spawner.reported(name, key) and me == self._lifecycle.registry.me
+        if not (is_recorded or is_supervised) and cell.spawn_state is not None and cell.spawn_state.outlives_its_node:
+            return None  # this node is cut off, and the others may start the actor again: the caller asks the registry
         goes_on = (
             cell.spawn_state is not None and cell.spawn_state.outlives_its_node and cell.retiring in ("leaving", FENCED)
         )

@@ -545,11 +545,12 @@ class Spawner:
 
         task.add_done_callback(done)
 
-    async def reported(self, name: str, key: Any) -> None:
-        """Wait up to `REPORT_TIMEOUT` seconds until the registry and the supervisor know that an actor has ended."""
+    async def reported(self, name: str, key: Any) -> bool:
+        """Return whether the registry and the supervisor know within `REPORT_TIMEOUT` that an actor has ended."""
         task = self._reports.get((name, key[1])) if is_spawned(key) else None
         if task is not None:
             await asyncio.wait([task], timeout=REPORT_TIMEOUT)
+        return task is None or task.done()
 
     async def handed_over(self, seconds: float) -> None:
         """Wait up to `seconds` until other members have taken over this leaving node's actors and rows.
