@@ -2,8 +2,8 @@
 
     python -m benchmarks.growth.durable [--store sqlite|postgresql|ADDRESS] [--items 1000000] [--rounds 15]
 
-Each pair of operations runs in alternating short rounds on one node, and the best round of each counts, so a busy
-machine disturbs the ratios little. Times are elapsed times, including the store's.
+Each pair of operations runs in alternating short rounds on one node, and the median round of each counts.
+Times are elapsed times, including the store's.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ import gc
 import itertools
 import os
 import random
+import statistics
 import tempfile
 import time
 import tracemalloc
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 
-from ringcast import DurableActor, Node, handler, stored_list
+from ringcast import DurableActor, Node, handler, run, stored_list
 from tests.servers import postgresql_server
 
 Operation = Callable[[], Awaitable[object]]
@@ -64,6 +65,11 @@ class History(DurableActor[Count], name="benchmarks.History"):
     async def post(self, is_last: bool) -> None:
         await self.context.send(self.context.ref(History, ("target", self.context.key)).receive, is_last)
 
+    async def post_all(self) -> None:
+        target = self.context.ref(History, ("target", self.context.key))
+        for number in range(BULK):
+            await self.context.send(target.receive, number == BULK - 1)
+
     async def receive(self, is_last: bool) -> None:
         self.state.turns += 1
         if is_last:
@@ -79,8 +85,8 @@ class History(DurableActor[Count], name="benchmarks.History"):
             finished.pop(self.context.key).set_result(None)
 
 
-async def best(rounds: int, count: int, *operations: Operation) -> list[float]:
-    """Return the seconds of each operation in its best round."""
+async def medians(rounds: int, count: int, *operations: Operation) -> list[float]:
+    """Return the seconds of each operation in its median round."""
     times = [[0.0] * rounds for _ in operations]
     for number in range(rounds):
         for its_times, operation in zip(times, operations, strict=True):
@@ -88,7 +94,7 @@ async def best(rounds: int, count: int, *operations: Operation) -> list[float]:
             for _ in range(count):
                 await operation()
             its_times[number] = (time.perf_counter() - began) / count
-    return list(map(min, times))
+    return list(map(statistics.median, times))
 
 
 def show(what: str, pair: list[float], goal: float, unit: str = "µs", scale: float = 1e6) -> None:
@@ -121,13 +127,13 @@ async def collections(node: Node, items: int, rounds: int) -> None:
         return size
 
     size = f"{items:,} items against 100"
-    show(f"get, {size}", await best(rounds, 20, short.get, long.get), 1.5)
-    show(f"last(50), {size}", await best(rounds, 10, short.last, long.last), 1.5)
-    show(f"activation, {size}", await best(rounds, 5, lambda: activate(short), lambda: activate(long)), 1.5)
+    show(f"get, {size}", await medians(rounds, 20, short.get, long.get), 1.5)
+    show(f"last(50), {size}", await medians(rounds, 10, short.last, long.last), 1.5)
+    show(f"activation, {size}", await medians(rounds, 5, lambda: activate(short), lambda: activate(long)), 1.5)
     sizes = [min([await memory(history) for _ in range(3)]) for history in (short, long)]
     show(f"memory, {size}", sizes, 1.5, "B", 1)
-    show(f"append, {size}", await best(rounds, 20, short.append, long.append), 1.5)
-    show("append against the save of a small state", await best(rounds, 20, short.save, short.append), 1.5)
+    show(f"append, {size}", await medians(rounds, 20, short.append, long.append), 1.5)
+    show("append against the save of a small state", await medians(rounds, 20, short.save, short.append), 1.5)
 
 
 async def messages(node: Node, rounds: int) -> None:
@@ -144,6 +150,11 @@ async def messages(node: Node, rounds: int) -> None:
             await node.ref(History, key).post(number == BULK - 1)
         await arrived
 
+    async def post_all(key: int) -> None:
+        arrived = finished["target", key] = loop.create_future()
+        await node.ref(History, key).post_all()
+        await arrived
+
     async def process(_: int = 0) -> None:
         key = "process", next(numbers)
         ended = finished[key] = loop.create_future()
@@ -153,11 +164,12 @@ async def messages(node: Node, rounds: int) -> None:
     def by_all(work: Callable[[int], Awaitable[None]]) -> Operation:
         return lambda: asyncio.gather(*map(work, range(AT_ONCE)))
 
-    saves = node.stats()["state_saves"]
-    pair = await best(rounds, 1, by_all(save), by_all(post))
-    each = (node.stats()["state_saves"] - saves) / (rounds * AT_ONCE * BULK) - 1
-    show(f"a sent message against a save ({each:.2f} writes)", [one / AT_ONCE / BULK for one in pair], 3)
-    [alone], [together] = await best(rounds, 5, process), await best(rounds, 1, by_all(process))
+    for what, work in ((f"{BULK} in a turn", post_all), ("one in a turn", post)):
+        saves = node.stats()["state_saves"]
+        pair = await medians(rounds, 1, by_all(save), by_all(work))
+        each = (node.stats()["state_saves"] - saves) / (rounds * AT_ONCE * BULK) - 1
+        show(f"a sent message, {what} ({each:.2f} writes)", [one / AT_ONCE / BULK for one in pair], 3)
+    [alone], [together] = await medians(rounds, 5, process), await medians(rounds, 1, by_all(process))
     print(f"processes of ten steps: {STEPS / alone:.0f} steps/s one at a time, ", end="")
     print(f"{STEPS * AT_ONCE / together:.0f} with {AT_ONCE} at once")
 
@@ -187,4 +199,4 @@ if __name__ == "__main__":
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary, address_of(given.store, temporary) as address:
         os.environ |= {"XDG_DATA_HOME": temporary, "RINGCAST_LOG": "error"}
-        asyncio.run(main(address, given.items, given.rounds))
+        run(main(address, given.items, given.rounds))

@@ -19,29 +19,68 @@ class Delivery:
         number: Greater than the numbers of the sender's earlier messages.
         is_giving_up: Whether the message will not take effect, and the turn only records that.
         has_receipt: Whether the target has stored that it handled the message.
-        ended: Resolves to None if the message has taken effect.
+        is_over: Whether the attempt has ended.
+        failure: None unless it has ended without taking effect.
     """
 
-    __slots__ = ("_judge", "ended", "has_receipt", "is_giving_up", "message_id", "number", "peer", "sender")
+    __slots__ = (
+        "_judge",
+        "_on_end",
+        "_waiters",
+        "failure",
+        "has_receipt",
+        "is_giving_up",
+        "is_over",
+        "message_id",
+        "number",
+        "peer",
+        "sender",
+    )
 
     def __init__(
-        self, node_id: str, message_id: str, sender: str, number: int, judge: Callable[[BaseException], Failure]
+        self,
+        node_id: str,
+        message_id: str,
+        sender: str,
+        number: int,
+        judge: Callable[[BaseException], Failure],
+        on_end: Callable[[Delivery], None] | None = None,
     ) -> None:
-        """Describe the attempt. `judge` is called at the moment when it fails."""
+        """Describe the attempt. `judge` is called at the moment when it fails, and `on_end` when it ends."""
         self.peer, self.message_id, self.sender, self.number = node_id, message_id, sender, number
-        self.is_giving_up = self.has_receipt = False
-        self.ended: asyncio.Future[Failure | None] = asyncio.get_running_loop().create_future()
-        self._judge = judge
+        self.is_giving_up = self.has_receipt = self.is_over = False
+        self.failure: Failure | None = None
+        self._judge, self._on_end = judge, on_end
+        self._waiters: list[asyncio.Future[None]] = []
+
+    def ended(self) -> asyncio.Future[None]:
+        """Return a new future that resolves when the attempt ends. Cancelling it does not affect the attempt."""
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters = [one for one in self._waiters if not one.done()] if self._waiters else []
+        self._waiters.append(waiter)
+        if self.is_over:
+            waiter.set_result(None)
+        return waiter
+
+    def end_with(self, failure: Failure | None) -> None:
+        """End the attempt, unless it has ended."""
+        if self.is_over:
+            return
+        self.is_over, self.failure = True, failure
+        if self._on_end is not None:
+            self._on_end(self)
+        for waiter in self._waiters:
+            if not waiter.done():
+                waiter.set_result(None)
 
     def reply(self, number: int, value: Any) -> None:
         """Note the success. The handler's result is dropped."""
-        if not self.ended.done():
-            self.ended.set_result(None)
+        self.end_with(None)
 
     def fail(self, number: int, error: BaseException) -> None:
         """Note the failure."""
-        if not self.ended.done():
-            self.ended.set_result(self._judge(error))
+        if not self.is_over:
+            self.end_with(self._judge(error))
 
     def item(self, number: int, value: Any) -> None:
         """Raise `AssertionError`: a stream cannot be sent."""

@@ -819,7 +819,7 @@ class DurableCell(Cell):
     def open_items(self) -> RowItems:
         """Return the row's items, or raise `ConfigError` if the store keeps none."""
         if self.items is None:
-            self.items = RowItems(self.store, self.row)
+            self.items = RowItems(self.store, self.row, is_new=self.epoch == 1)  # this activation has made the row
         return self.items
 
     def collection(self, declared: Stored[Any]) -> object:

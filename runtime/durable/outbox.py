@@ -135,6 +135,8 @@ class Outbox:
         self._added_count = self._added_bytes = 0
         self._planned: dict[int, Sent | None] = {}
         self._is_closed = False
+        self._last_id = int.from_bytes(os.urandom(11)) << 40
+        """Ids are a random prefix and a counter: a system call for each would hand the GIL to the store's thread."""
 
     @property
     def has_changes(self) -> bool:
@@ -215,7 +217,8 @@ class Outbox:
         if (why := self._why_full(target[:2], len(packed))) is not None:
             what = refusal(f"{why}. `ringcast state unsent` shows what holds them up; try again later")
             raise MailboxFull(what, certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id)
-        self._add(os.urandom(16).hex(), target, message.name, packed)
+        self._last_id += 1
+        self._add(f"{self._last_id:032x}", target, message.name, packed)
 
     def _why_full(self, target: Name, size: int) -> str | None:
         actor = self._cell.actor

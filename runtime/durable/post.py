@@ -12,8 +12,8 @@ import enum
 import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from contextvars import Context
 from dataclasses import replace
-from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -38,6 +38,9 @@ Target = tuple[str, Any, "str | None"]
 
 RECENT = 10_000
 """The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
+
+LOOK = 0.1
+"""Seconds between two looks for batches that must be answered although a message still runs."""
 
 LISTED = 1000
 """The most messages that a node lists for an operator."""
@@ -98,6 +101,9 @@ class Post:
         self._host, self._store = host, store
         self._running: dict[str, Delivery] = {}
         self._recent: OrderedDict[str, None] = OrderedDict()
+        self._waiting: dict[asyncio.Future[None], float] = {}
+        """The waits for running messages, with the monotonic time at which each ends."""
+        self._timer: asyncio.TimerHandle | None = None
 
     def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
         """Use the node's calls, and answer those of others."""
@@ -172,13 +178,27 @@ class Post:
 
     async def _outcome(self, delivery: Delivery, end: float) -> tuple[Outcome | None, str]:
         """Wait for a delivery until the monotonic time `end`. The outcome is None if it has taken effect."""
-        if not delivery.ended.done():
-            await asyncio.wait([delivery.ended], timeout=max(end - monotonic(), 0.0))
-        if not delivery.ended.done():
+        if not delivery.is_over:
+            waiter = delivery.ended()
+            self._waiting[waiter] = end
+            self._timer = self._timer or self._host.loop.call_later(LOOK, self._wake_overdue, context=Context())
+            try:
+                await waiter
+            finally:
+                del self._waiting[waiter]
+        if not delivery.is_over:
             return Outcome.GOES_ON, ""
-        if (failure := delivery.ended.result()) is not None:
+        if (failure := delivery.failure) is not None:
             return Outcome.FAILED if failure[1] else Outcome.WAITS, failure[0]
         return Outcome.GIVEN_UP if delivery.is_giving_up else None, ""
+
+    def _wake_overdue(self) -> None:
+        """End the waits whose time is over. A timer for each would cost a tenth of a message."""
+        now = monotonic()
+        for waiter, end in self._waiting.items():
+            if end <= now and not waiter.done():
+                waiter.set_result(None)
+        self._timer = self._host.loop.call_later(LOOK, self._wake_overdue) if self._waiting else None
 
     def _begin(self, kind: Kind, key: Any, id: str, sender: str, number: int, method: str, packed: bytes) -> Delivery:
         """Put a message into its target's mailbox, or fail it at once."""
@@ -192,7 +212,8 @@ class Post:
             is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
             return _text(error), not (is_blameless or isinstance(error, MailboxFull))
 
-        delivery = Delivery(host.node_id, id, sender, number, judge)
+        delivery = Delivery(host.node_id, id, sender, number, judge, self._ended)
+        self._running[id] = delivery
         try:
             if message is None or message.streams:
                 why = f"has no message {method!r} there; is its code older?" if kind.is_here else kind.why_not_here
@@ -202,16 +223,14 @@ class Post:
             args, kwargs = codec.decoded_for(message.function, (args, kwargs))  # a class may have been renamed
             cell = self._cell(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
         except (CallError, CodecError) as error:
-            delivery.ended.set_result((_text(error), isinstance(error, CodecError)))
+            delivery.end_with((_text(error), isinstance(error, CodecError)))
             return delivery
-        self._running[id] = delivery
-        delivery.ended.add_done_callback(partial(self._ended, delivery))
         cell.accept_local((message, tuple(args), kwargs or None, delivery, 0, math.inf, (), None))
         return delivery
 
-    def _ended(self, delivery: Delivery, ended: asyncio.Future[Failure | None]) -> None:
+    def _ended(self, delivery: Delivery) -> None:
         del self._running[delivery.message_id]
-        if ended.result() is None and not delivery.has_receipt:
+        if delivery.failure is None and not delivery.has_receipt:
             self._recent[delivery.message_id] = None
             if len(self._recent) > RECENT:
                 self._recent.popitem(last=False)

@@ -88,10 +88,23 @@ class RowItems:
         changes: The items that the running turn has set, or deleted with None.
     """
 
-    __slots__ = ("_committed_garbage", "_garbage", "_receipts", "_row", "_store", "changes", "committed", "extents")
+    __slots__ = (
+        "_committed_garbage",
+        "_garbage",
+        "_may_have_receipts",
+        "_receipts",
+        "_row",
+        "_store",
+        "changes",
+        "committed",
+        "extents",
+    )
 
-    def __init__(self, store: NodeStore, row: str, head: bytes | None = None) -> None:
-        """Start from a stored head, if the row has one. Raise `ConfigError` if the store keeps no items."""
+    def __init__(self, store: NodeStore, row: str, head: bytes | None = None, *, is_new: bool = False) -> None:
+        """Start from a stored head, if the row has one. Raise `ConfigError` if the store keeps no items.
+
+        The first message to a row that `is_new` need not look for a receipt.
+        """
         store.item_store()
         extents, garbage = cast("tuple[dict[str, Any], list[Any]]", ({}, []) if head is None else decode(head))
         self._store, self._row = store, row
@@ -101,6 +114,7 @@ class RowItems:
         """The keys to delete: each range's exclusive start, its inclusive end, and its largest value."""
         self._committed_garbage = self._garbage
         self._receipts: dict[str, tuple[int, bool]] = {}
+        self._may_have_receipts = not is_new
 
     # ---- the transaction ---------------------------------------------------------------------------
 
@@ -219,7 +233,8 @@ class RowItems:
         """
         if (cached := self._receipts.pop(sender, None)) is not None:
             return cached
-        found = await self.find(f"~{sender}", is_own=False)
+        found = await self.find(f"~{sender}", is_own=False) if self._may_have_receipts else None
+        self._may_have_receipts = True
         return (0, False) if found is None else tuple(decode(found))
 
     def cache_receipt(self, sender: str, receipt: tuple[int, bool]) -> None:

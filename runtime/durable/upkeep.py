@@ -35,7 +35,7 @@ USE_A_TURN = "change the state in a handler, or inside `async with self.context.
 class Upkeep:
     """Plans and runs such turns for one cell."""
 
-    __slots__ = ("_cell", "_due", "_is_running", "_timer")
+    __slots__ = ("_cell", "_due", "_is_running", "_timer", "_version")
 
     def __init__(self, cell: DurableCell) -> None:
         """Start with nothing planned."""
@@ -43,12 +43,14 @@ class Upkeep:
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
         self._is_running = False
+        self._version = 0
+        """The row's version when the next look was planned."""
 
     def soon(self, seconds: float = SOON) -> None:
         """Look for work within `seconds`."""
         if (due := monotonic() + seconds) < self._due and self._cell.retiring is None:
             self.cancel()
-            self._due = due
+            self._due, self._version = due, self._cell.version
             self._timer = self._cell.host.loop.call_later(seconds, self._look, context=Context())
 
     def later(self) -> None:
@@ -92,6 +94,8 @@ class Upkeep:
             return
         if self._is_running or (cell.transaction is not None and not self._has_leftovers):
             self.later()
+        elif cell.version != self._version and self._has_leftovers and not (cell.items and cell.items.has_garbage):
+            self.soon()  # the actor is busy, and its own writes delete what was delivered
         elif self._has_leftovers or cell.has_stray_change():  # an empty turn would keep the actor from going idle
             self._is_running = True
             cell.host.background(self._take_turn())
@@ -126,5 +130,5 @@ class Upkeep:
         delivery = Delivery(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
         message = replace(cell.kind.hooks["on_start"], name="ringcast:upkeep")
         cell.accept((message, (work,), None, delivery, 0, math.inf, (), None))
-        failure = await delivery.ended
-        return None if failure is None else failure[0]
+        await delivery.ended()
+        return None if delivery.failure is None else delivery.failure[0]
