@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+from contextlib import AbstractContextManager
 from typing import Any
 
 from ringcast.clock import monotonic
@@ -17,8 +18,9 @@ from .packing import Packer
 class LoopWorker:
     """A `Worker` for an order of a single task."""
 
-    def __init__(self, packer: Packer) -> None:
-        """Load and pack values with the node's packer."""
+    def __init__(self, packer: Packer, output: AbstractContextManager[None]) -> None:
+        """Load and pack values with the node's packer, and run the task within `output`."""
+        self._output = output
         self.position = -1
         self._packer = packer
         self._events: asyncio.Queue[Event] = asyncio.Queue()
@@ -56,7 +58,8 @@ class LoopWorker:
                 self._events.put_nowait(DIFFERS)
             if order.timeout is not None:
                 self._events.put_nowait(BEGUN)
-            result = await function(*args, **kwargs)
+            with self._output:
+                result = await function(*args, **kwargs)
             payload, size, _, _ = packer.dump(None) if self._is_killed else dump_result(packer, order, result)
         except Refused as refused:
             self._events.put_nowait(refused.args[0])

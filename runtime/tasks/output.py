@@ -73,6 +73,39 @@ def _handle(fields: dict[str, Any], mark: str) -> None:
         logger.handle(logging.makeLogRecord({**fields, "msg": mark + fields["msg"]}))
 
 
+def record_line(record: logging.LogRecord) -> str:
+    """Return a log record as a line of JSON, without its end."""
+    fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
+    if record.exc_info:
+        fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
+    plain = {name: it if type(it) in _PLAIN else str(it) for name, it in fields.items()}
+    return json.dumps({name: it[:LINE_BYTES] if type(it) is str else it for name, it in plain.items()})
+
+
+class Allowance:
+    """Bounds the output that goes to another node."""
+
+    def __init__(self) -> None:
+        """Start with `BURST_BYTES`."""
+        self._left, self._since, self._dropped = float(BURST_BYTES), monotonic(), 0
+
+    def admits(self, size: int, lines: int) -> bool:
+        """Return whether so many bytes may be sent now, and count them as sent or as dropped."""
+        now = monotonic()
+        self._left, self._since = min(BURST_BYTES, self._left + (now - self._since) * BYTES_PER_SECOND), now
+        if self._left <= 0:
+            self._dropped += size
+            return False
+        self._left -= size + _MARK_BYTES * lines
+        return True
+
+    def tell_dropped(self, deliver: Callable[[str, str], None]) -> None:
+        """Deliver a line that says how much was dropped since the last such line, if anything."""
+        if self._dropped:
+            dropped, self._dropped = self._dropped, 0
+            deliver(STDERR, f"ringcast: {dropped} bytes of a task's output were dropped, as it writes too fast\n")
+
+
 class Pipes:
     """The node's end of a worker's pipes. `deliver` is called with a stream's name and its text."""
 
@@ -84,7 +117,7 @@ class Pipes:
         self._streams = dict(zip(descriptors, STREAMS, strict=True))
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
         self._unfinished: dict[str, bytes] = {}
-        self._allowance, self._since, self._dropped = float(BURST_BYTES), monotonic(), 0
+        self._allowance = Allowance()
         for descriptor in descriptors:
             os.set_blocking(descriptor, False)
             self._poll.register(descriptor, select.POLLIN)
@@ -96,7 +129,7 @@ class Pipes:
             self._read(descriptor)
         for stream in (STDOUT, STDERR) if self._unfinished else ():
             self._pass_on(stream, self._unfinished.pop(stream, b""))
-        self._tell_dropped()
+        self._allowance.tell_dropped(self.deliver)
 
     def close(self) -> None:
         """Deliver the rest, and stop reading."""
@@ -122,21 +155,11 @@ class Pipes:
 
     def _pass_on(self, stream: str, data: bytes) -> None:
         if self.is_bounded and data:
-            now, cost = monotonic(), len(data) + _MARK_BYTES * data.count(b"\n")
-            self._allowance = min(BURST_BYTES, self._allowance + (now - self._since) * BYTES_PER_SECOND)
-            self._since = now
-            if self._allowance <= 0:
-                self._dropped += len(data)
+            if not self._allowance.admits(len(data), data.count(b"\n")):
                 return
-            self._allowance -= cost
-            self._tell_dropped()
+            self._allowance.tell_dropped(self.deliver)
         if text := self._decoders[stream].decode(data):
             self.deliver(stream, text)
-
-    def _tell_dropped(self) -> None:
-        if self._dropped:
-            dropped, self._dropped = self._dropped, 0
-            self.deliver(STDERR, f"ringcast: {dropped} bytes of a task's output were dropped, as it writes too fast\n")
 
     def _close(self, descriptor: int) -> None:
         del self._streams[descriptor]
@@ -187,12 +210,7 @@ class Outlet(logging.Handler):
                 return  # the submitter, whose modules add the same handlers, would repeat it
             logger = logger.parent
         try:
-            fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
-            if record.exc_info:
-                fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
-            plain = {name: it if type(it) in _PLAIN else str(it) for name, it in fields.items()}
-            cut = {name: it[:LINE_BYTES] if type(it) is str else it for name, it in plain.items()}
-            print(json.dumps(cut), file=self._records, flush=True)
+            print(record_line(record), file=self._records, flush=True)
         except Exception:
             self.handleError(record)
 

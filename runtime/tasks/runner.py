@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +16,9 @@ from .capacity import Resources
 from .channels import Channels
 from .execution import BEGUN, Death, Notice, Order, Refusal, Refused, Report, Scope, Worker
 from .jobs import ERROR_BYTES, Payload, handles_in
+from .loop_output import captured
 from .loop_worker import LoopWorker
+from .output import Allowance
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
@@ -55,6 +58,8 @@ class Runner:
         self._timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
         self._is_leaving = False
+        self._allowance = Allowance()
+        """Shared by the tasks that run on this node's event loop."""
         channels.handlers.update(
             offer=self._on_offer,
             withdraw=self.slots.withdraw,
@@ -175,7 +180,7 @@ class Runner:
                 worker = await self._pool.acquire(slots, most, is_for_dask=is_for_dask, scope=scope)
             else:
                 self._programs.stand_in(run.submitter)
-                worker = LoopWorker(self._packer)
+                worker = LoopWorker(self._packer, self._output_of(run))
             is_usable = False
             try:
                 is_usable = await self._follow(run, worker)
@@ -199,6 +204,12 @@ class Runner:
     def _listener(self, run: Run) -> str:
         """Return the node that shows a run's output and warnings. A submitter of an earlier release takes none."""
         return run.submitter if self._roster.is_current(run.submitter) else self._roster.me
+
+    def _output_of(self, run: Run) -> AbstractContextManager[None]:
+        """Return what sends an ``async def`` task's output to its submitter, unless that is this node."""
+        if (listener := self._listener(run)) == self._roster.me:
+            return nullcontext()
+        return captured(partial(self._channels.send, listener, "output"), self._allowance)
 
     def _scope(self, run: Run) -> Scope:
         listener = self._listener(run)

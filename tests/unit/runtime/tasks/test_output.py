@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import re
@@ -13,7 +14,8 @@ from collections.abc import Iterator
 import pytest
 
 from ringcast import Executor, Labels, Local, WorkerLost
-from ringcast.runtime.tasks.output import BURST_BYTES
+from ringcast.runtime.tasks.loop_output import captured
+from ringcast.runtime.tasks.output import BURST_BYTES, Allowance
 from tests.unit.runtime.tasks.machines import Machine, machine
 
 
@@ -42,6 +44,31 @@ def test_printed_lines_arrive_marked_before_the_result(
     assert capsys.readouterr() == (f"{mark} één\n{mark} \n{mark} of a command\n", f"{mark} not text: \ufffd\n")
     pool.node.tasks(on=Local()).executor().submit(print, "as it is", end="").result()
     assert capsys.readouterr().out == "as it is"
+
+
+def test_an_async_task_sends_its_own_lines_and_records_within_the_bound(
+    pool: Executor, far: Machine, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def talk() -> None:
+        print("one", end=" ")
+        await asyncio.to_thread(print, "line")
+        print("unfinished \ud800", end="", file=sys.stderr)
+        logger = logging.getLogger("shop.async")
+        logger.addHandler(logging.NullHandler())
+        logger.warning("%d left", 3)
+
+    async def flood() -> None:
+        for _ in range(3 * BURST_BYTES // 1000):
+            print("x" * 999)
+
+    pool.submit(talk).result()
+    mark = f"[{far.node}]"
+    assert capsys.readouterr() == (f"{mark} one line\n", f"{mark} unfinished ?\n")
+    assert [record.getMessage() for record in caplog.records if record.name == "shop.async"] == [f"{mark} 3 left"]
+    pool.submit(flood).result()
+    out, err = capsys.readouterr()
+    assert len(out) < 1.5 * BURST_BYTES
+    assert "were dropped" in err
 
 
 def test_records_pass_through_the_submitters_levels_and_handlers(
@@ -94,3 +121,25 @@ def test_a_crash_comes_with_its_last_words_and_its_traceback(
     with pytest.raises(WorkerLost, match=r"(?s)SIGSEGV.*retries=0\n.*test_output.py\", line \d+ in crash_here"):
         pool.submit(crash_here).result()
     assert "about to crash" in capsys.readouterr().out
+
+
+async def test_capturing_takes_only_the_tasks_output_and_puts_everything_back(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    before, sent = (sys.stdout, sys.stderr, logging.getLogRecordFactory()), list[tuple[str, str]]()
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    async def task() -> None:
+        with captured(lambda stream, text: sent.append((stream, text)), Allowance()):
+            sys.stdout.writelines(["of the ", "task\n"])
+            has_begun.set()
+            await may_end.wait()
+
+    running = asyncio.create_task(task())
+    await has_begun.wait()
+    print("of the application", flush=True)
+    may_end.set()
+    await running
+    assert sent == [("stdout", "of the task\n")]
+    assert capsys.readouterr().out == "of the application\n"
+    assert (sys.stdout, sys.stderr, logging.getLogRecordFactory()) == before

@@ -1,0 +1,136 @@
+"""Carries what an ``async def`` task prints and logs to a submitter on another node.
+
+Such a task shares its process with the application. So only while one runs, `sys.stdout` and `sys.stderr` are wrapped,
+and log records are seen as they are made. A context variable tells a task's output from the rest, which is untouched.
+No logger or handler is changed, so the node's levels apply, and its handlers get the records too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+import threading
+from collections.abc import Callable, Generator, Iterable
+from contextvars import ContextVar
+from typing import Any
+
+from .output import LINE_BYTES, RECORDS, STDERR, STDOUT, Allowance, record_line
+
+_output: ContextVar[_Output | None] = ContextVar("ringcast_task_output", default=None)
+
+_lock = threading.Lock()
+_capturing: set[_Output] = set()
+_undo = contextlib.ExitStack()
+
+
+@contextlib.contextmanager
+def captured(deliver: Callable[[str, str], None], allowance: Allowance) -> Generator[None]:
+    """Deliver the output of the running task, and of the tasks and threads that inherit its context."""
+    output = _Output(deliver, allowance)
+    with _lock:  # a process may have nodes on several loops
+        if not _capturing:
+            _wrap()
+        _capturing.add(output)
+    _output.set(output)
+    try:
+        yield
+    finally:
+        with _lock:
+            _capturing.discard(output)
+            if not _capturing:
+                _undo.close()
+        output.close()
+
+
+class _Output:
+    """The output of one task, which is delivered in whole lines."""
+
+    def __init__(self, deliver: Callable[[str, str], None], allowance: Allowance) -> None:
+        self._deliver, self._allowance = deliver, allowance
+        self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
+        self._unfinished: dict[str, str] = {}
+
+    def write(self, stream: str, text: str) -> None:
+        if threading.get_ident() != self._thread:
+            self._loop.call_soon_threadsafe(self.write, stream, text)
+            return
+        text = self._unfinished.pop(stream, "") + text
+        end = text.rfind("\n") + 1
+        if len(text) - end > LINE_BYTES:
+            end = len(text)
+        self._unfinished[stream] = text[end:]
+        self._pass_on(stream, text[:end])
+
+    def close(self) -> None:
+        while self._unfinished:
+            self._pass_on(*self._unfinished.popitem())
+        self._allowance.tell_dropped(self._deliver)
+
+    def _pass_on(self, stream: str, text: str) -> None:
+        step = len(text) if stream == RECORDS else LINE_BYTES
+        for start in range(0, len(text), step or 1):
+            data = text[start : start + step].encode(errors="replace")
+            if self._allowance.admits(len(data), data.count(b"\n")):
+                self._allowance.tell_dropped(self._deliver)
+                self._deliver(stream, data.decode())
+
+
+def _current() -> _Output | None:
+    output = _output.get()
+    return output if output in _capturing else None  # a task's own tasks may outlive it
+
+
+class _Stream:
+    """Stands in for `sys.stdout` or `sys.stderr`."""
+
+    def __init__(self, stream: str, file: Any) -> None:
+        self._stream, self._file = stream, file
+
+    def write(self, text: Any) -> int:
+        if (output := _current()) is None or not isinstance(text, str):
+            return int(self._file.write(text) or 0)
+        output.write(self._stream, text)
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.write(line)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+
+def _wrap() -> None:
+    """Install the stand-ins. `_undo` removes each, unless the application has replaced it meanwhile."""
+
+    def put_back(stream: str, ours: _Stream, file: object) -> None:
+        if getattr(sys, stream) is ours:
+            setattr(sys, stream, file)
+
+    for stream in (STDOUT, STDERR):
+        if (file := getattr(sys, stream)) is not None:
+            setattr(sys, stream, ours := _Stream(stream, file))
+            _undo.callback(put_back, stream, ours, file)
+    make = logging.getLogRecordFactory()
+
+    def make_and_send(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = make(*args, **kwargs)
+        if (output := _current()) is not None and not _reaches_stderr(record):
+            with contextlib.suppress(Exception):  # a malformed message: the node's handlers report it
+                output.write(RECORDS, record_line(record) + "\n")
+        return record
+
+    def put_factory_back() -> None:
+        if logging.getLogRecordFactory() is make_and_send:
+            logging.setLogRecordFactory(make)
+
+    logging.setLogRecordFactory(make_and_send)
+    _undo.callback(put_factory_back)
+
+
+def _reaches_stderr(record: logging.LogRecord) -> bool:
+    """Return whether `logging` prints a record for lack of a handler, so that it is delivered as text."""
+    logger = logging.getLogger(None if record.name == "root" else record.name)
+    return not logger.hasHandlers() and record.levelno >= logging.WARNING
