@@ -99,7 +99,7 @@ class RelayedCall(Call):
 
     def refuse(self, wire: list[Any], link: object) -> None:
         """Forward a packed error; unchanged, unless it denies that an earlier attempt may have run."""
-        if self._is_resent and isinstance(error := self.client.seals.unpack_error(wire), CallError | StoreError):
+        if self.repeats and isinstance(error := self.client.seals.unpack_error(wire), CallError | StoreError):
             self.fail(error)
         else:
             self._refuse(wire)

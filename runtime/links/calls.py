@@ -50,7 +50,7 @@ class Reader(Protocol):
 class Parcel:
     """A packed message that is being sent or is queued in a route."""
 
-    __slots__ = ("buffers", "frame", "is_again", "is_nested", "is_sent", "limit", "message", "number", "taken")
+    __slots__ = ("buffers", "frame", "is_nested", "is_sent", "limit", "message", "number", "repeats", "taken")
 
     def __init__(
         self,
@@ -67,8 +67,8 @@ class Parcel:
         self.buffers = buffers
         self.taken = taken
         self.is_sent = False
-        self.is_again = False
-        """Whether this is a resend, in which case the handler may already have run."""
+        self.repeats = 0
+        """How often the message was sent before. The handler may then have run, or a mailbox may still hold it."""
         self.limit: float | None = None
         """The call's timeout in seconds, or None for the handler's default."""
         self.is_nested = False
@@ -125,12 +125,13 @@ class Call(asyncio.Future[Any]):
         return None
 
     @property
-    def _is_resent(self) -> bool:
-        return isinstance(self.parcel, Parcel) and self.parcel.is_again
+    def repeats(self) -> int:
+        """The number of attempts before the present one."""
+        return self.parcel.repeats if isinstance(self.parcel, Parcel) else 0
 
     def _for_all_attempts(self, error: BaseException) -> BaseException:
         """Return the error of the whole call, given that of its last attempt."""
-        if isinstance(error, CallError | StoreError) and error.certainty is NOT_SENT and self._is_resent:
+        if isinstance(error, CallError | StoreError) and error.certainty is NOT_SENT and self.repeats:
             error = copy.copy(error)  # other calls may share it
             error.args, error.certainty = (
                 (f"{error.args[0]}; an earlier attempt was sent, and may take effect",),

@@ -47,9 +47,9 @@ class ForwardedParcel(Forwarded):
         # `Parcel.__init__` is skipped, because it would set `frame`.
         message, _, _, sink, *_ = envelope
         self.message = PASSING if isinstance(sink, SealedReplies) else message
-        self.number = 0
+        self.number = self.repeats = 0
         self.taken = None
-        self.is_sent = self.is_again = self.is_nested = False
+        self.is_sent = self.is_nested = False
         self.limit = None
         self.kind = kind
         self.key = key

@@ -32,7 +32,7 @@ def queue_again(call: Call, *, is_ahead: bool) -> None:
     else:
         assert sent is not None, "only a call to a peer is resent"
         parcel = Parcel(call.message, call.number, sent, None, None)
-    parcel.is_again = True
+    parcel.repeats = call.repeats + 1
     call.parcel = parcel
     route.has_nested |= parcel.is_nested
     route.wait(parcel)

@@ -470,7 +470,7 @@ class Router:
         route = call.route
         if call.link is None:
             return self.local.cancel(route.kind, route.key, self.sink, number, expired)
-        if call.link.is_up:
+        for _ in range(call.repeats + 1 if call.link.is_up else 0):  # each attempt may be waiting in the mailbox
             call.link.send_cancel(call.message, number, route.key, expired)
         return True
 

@@ -389,7 +389,7 @@ class Routes:
             if (
                 ask_load is not None  # the call may have used up its time in the queue since admission
                 and call is not None
-                and not parcel.is_again
+                and not parcel.repeats
                 and _is_counted(call)
                 and not self._in_time(route, ask_load, parcel, call, len(waiting) + refused + 1)
             ):

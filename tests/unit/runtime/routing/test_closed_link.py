@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from ringcast import MAYBE_EXECUTED, Actor, CallError, CallTimeout, Unreachable, handler, submit, using
+from ringcast import MAYBE_EXECUTED, Actor, CallError, CallTimeout, Unreachable, handler, submit, tell, using
 from ringcast.runtime.flow.slices import TASKS_PER_SLICE
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import REMOTE, Place, raised
@@ -66,6 +66,9 @@ class Reader(Actor):
     async def count(self) -> int:
         return self.reads
 
+    async def block(self) -> None:
+        await asyncio.sleep(2.2)
+
 
 @simulated
 async def test_a_read_whose_time_is_over_is_not_repeated() -> None:
@@ -80,3 +83,18 @@ async def test_a_read_whose_time_is_over_is_not_repeated() -> None:
         with pytest.raises(CallTimeout):
             await reading
         assert await reader.count() == 1
+
+
+@simulated
+async def test_no_attempt_of_a_repeated_read_starts_after_it_has_timed_out() -> None:
+    async with cluster(3) as c:
+        reader = next(ref for key in range(99) if c.owner(ref := c.node(0).ref(Reader, key)) is c.node(1))
+        await tell(reader.block)
+        reading = asyncio.ensure_future(using(reader, timeout=2).read())
+        for _ in range(2):
+            await asyncio.sleep(0.5)
+            await c.reset(0, 1)
+        with pytest.raises(CallTimeout):
+            await reading
+        await asyncio.sleep(1)
+        assert await reader.count() == 0
