@@ -38,7 +38,8 @@ class QueueIndex:
         self._queue = queue
         self._entries: OrderedDict[int, tuple[int, Envelope]] = OrderedDict()
         """The serial number and the message, by the message's identity, in queue order."""
-        self._by_key: dict[object, tuple[int, Envelope]] = {}
+        self._by_key: dict[object, list[tuple[int, Envelope]]] = {}
+        """A key has several messages if a peer has sent a call again."""
         self._taken: list[int] = []
         self._count = 0
 
@@ -51,7 +52,7 @@ class QueueIndex:
             self._update()
         if key not in self._by_key:
             return None
-        serial, envelope = self._by_key[key]
+        serial, envelope = self._by_key[key][0]
         head = self._entries[id(self._queue[0])][0]
         return serial - head - (bisect_left(self._taken, serial) - bisect_left(self._taken, head)), envelope
 
@@ -68,11 +69,13 @@ class QueueIndex:
         new = list(takewhile(lambda envelope: id(envelope) not in entries, reversed(self._queue)))
         for envelope in reversed(new):
             self._count += 1
-            self._by_key[key_of(envelope)] = entries[id(envelope)] = self._count, envelope
+            entry = entries[id(envelope)] = self._count, envelope
+            self._by_key.setdefault(key_of(envelope), []).append(entry)
 
     def _forget(self, entry: tuple[int, Envelope]) -> None:
-        if self._by_key.get(key := key_of(entry[1])) is entry:
-            del self._by_key[key]
+        key = key_of(entry[1])
+        if others := [one for one in self._by_key.pop(key, ()) if one is not entry]:
+            self._by_key[key] = others
 
 
 class QueueSearch:

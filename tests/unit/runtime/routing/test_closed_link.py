@@ -85,11 +85,14 @@ async def test_a_read_whose_time_is_over_is_not_repeated() -> None:
         assert await reader.count() == 1
 
 
+@pytest.mark.parametrize("ahead", [0, 20])
 @simulated
-async def test_no_attempt_of_a_repeated_read_starts_after_it_has_timed_out() -> None:
+async def test_no_attempt_of_a_repeated_read_starts_after_it_has_timed_out(ahead: int) -> None:
     async with cluster(3) as c:
         reader = next(ref for key in range(99) if c.owner(ref := c.node(0).ref(Reader, key)) is c.node(1))
         await tell(reader.block)
+        for _ in range(ahead):
+            await tell(reader.count)
         reading = asyncio.ensure_future(using(reader, timeout=2).read())
         for _ in range(2):
             await asyncio.sleep(0.5)
