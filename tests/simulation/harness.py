@@ -14,9 +14,10 @@ from ringcast import NodeStopped, RingcastError, tell, using
 from ringcast.errors import NOT_SENT, CallError
 from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Process, ProcessGone, Simulation
-from ringcast.runtime.simulation.checks.checkers import OneViewPerNumber, Outcomes, Registers, Told, Turns
-from ringcast.runtime.simulation.checks.epochs import Epochs
-from ringcast.runtime.simulation.checks.history import UNKNOWN, Operation
+from ringcast.runtime.simulation.checks.checkers import OneViewPerNumber
+from tests.simulation.call_checkers import Outcomes, Registers, Told, Turns
+from tests.simulation.epochs import Epochs
+from tests.simulation.history import UNKNOWN, Operation
 
 from .desk import Desk
 from .ledger import Counter, Register, witnessed_by

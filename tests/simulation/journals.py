@@ -14,9 +14,10 @@ from ringcast.discovery.member import View
 from ringcast.errors import NOT_SENT
 from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Process, ProcessGone, Simulation
-from ringcast.runtime.simulation.checks.checkers import Checker, Registers
-from ringcast.runtime.simulation.checks.history import UNKNOWN, Operation
+from ringcast.runtime.simulation.checks.checkers import Checker
 from ringcast.runtime.simulation.checks.store import SimulatedStore
+from tests.simulation.call_checkers import Registers
+from tests.simulation.history import UNKNOWN, Operation
 
 from .harness import LIMIT, Harness
 from .ledger import Counter

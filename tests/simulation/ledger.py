@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from ringcast import Actor
-from ringcast.runtime.simulation.checks.epochs import mark
+from tests.simulation.epochs import mark
 
 __all__ = ["Counter", "Register", "Witness", "begin", "handled", "witnessed_by"]
 

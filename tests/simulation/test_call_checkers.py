@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from ringcast.runtime.simulation.checks.checkers import Registers, Told
-from ringcast.runtime.simulation.checks.history import Operation
+from tests.simulation.call_checkers import Registers, Told
+from tests.simulation.history import Operation
 
 
 def test_a_tell_is_handled_once() -> None:

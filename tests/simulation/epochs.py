@@ -18,10 +18,10 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from ...activation.cell import Cell
-from ..loop import VirtualLoop
-from ..simulation import Simulation
-from .checkers import Checker
+from ringcast.runtime.activation.cell import Cell
+from ringcast.runtime.simulation.checks.checkers import Checker
+from ringcast.runtime.simulation.loop import VirtualLoop
+from ringcast.runtime.simulation.simulation import Simulation
 
 Key = tuple[str, str]
 """The class name as written in marks, and the actor's key."""

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from ringcast.runtime.simulation.checks import history
-from ringcast.runtime.simulation.checks.history import Operation, TooLarge, is_linearizable, register
+from tests.simulation import history
+from tests.simulation.history import Operation, TooLarge, is_linearizable, register
 
 
 def write(begun: float, ended: float, value: int) -> Operation:
