@@ -524,6 +524,8 @@ class SupervisorSide:
                 if row.host is not None:
                     self._registry.locations.learn(child._type_name, child._key, row.host)
                 is_up = self._lifecycle.spawner.is_elsewhere(child)
+                if is_up and row.host is not None:  # for whoever gets the ref: a wrong hint costs each message a hop
+                    child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), row.host[0])
                 children.add(child, row.restart, is_up=is_up)
                 if not is_up:
                     children.moved(child)
