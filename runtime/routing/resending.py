@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Any, cast
+
+import msgpack
+
 from ..links.calls import Call, Parcel
-from ..transport.frames import REQUEST_X
+from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X
 from ..transport.turn_effects import outline
+
+_TTL_AT = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
+"""The place of the time limit in each kind of frame."""
+
+_HEAD_BYTES = 1 << 16
+"""What is searched for it. Only a key can make the items before it long."""
 
 
 def may_run_again(call: Call) -> bool:
@@ -38,3 +48,19 @@ def queue_again(call: Call, *, is_ahead: bool) -> None:
     route.wait(parcel)
     if is_ahead:
         route.waiting.rotate()
+
+
+def with_time_left(frame: bytes, seconds: float) -> bytes:
+    """Return a call's frame with another time limit, so that a repetition expires together with the first attempt."""
+    packing = cast("Any", msgpack)
+    head = packing.Unpacker(read_size=256)
+    head.feed(frame[:_HEAD_BYTES])
+    try:
+        head.read_array_header()
+        for _ in range(_TTL_AT[head.unpack()] - 1):
+            head.skip()
+        start = head.tell()
+        head.skip()
+    except packing.OutOfData:
+        return frame
+    return type(frame)(b"".join((frame[:start], packing.packb(max(int(seconds * 1000), 1)), frame[head.tell() :])))

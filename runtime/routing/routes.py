@@ -32,7 +32,7 @@ from ..transport import frames as wire
 from .deadlines import no_room_in_time, not_in_time
 from .forwarding import ForwardedParcel
 from .node_calls import SYSTEM
-from .resending import may_run_again, queue_again
+from .resending import may_run_again, queue_again, with_time_left
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -395,7 +395,7 @@ class Routes:
             ):
                 refused += 1
                 continue
-            if link is None or call is None or parcel.is_large or not link.reads_record_lists:
+            if link is None or call is None or parcel.repeats or parcel.is_large or not link.reads_record_lists:
                 self._send_on_credit(route, parcel)
                 continue
             parcel.is_sent = True  # `_send_one` for a small ask, written out
@@ -446,6 +446,8 @@ class Routes:
         link = route.link
         if not self._is_awaited(parcel):
             return False
+        if parcel.repeats:
+            parcel.frame = with_time_left(parcel.frame, self._calls[parcel.number].deadline - monotonic())
         if link is None:  # this node became the owner while the message was queued
             try:
                 frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
@@ -678,7 +680,7 @@ class Routes:
     def _resend(self, calls: list[Call], *, is_ahead: bool) -> None:
         """Resend calls, to the same owner once it reconnects or to the next owner; ahead of queued messages or not.
 
-        A call whose time has run out is left to expire. Its frame would give it the whole time again.
+        A call whose time has run out is left to expire.
         """
         calls = [call for call in calls if not self._is_over(call)]
         for call in reversed(calls) if is_ahead else calls:

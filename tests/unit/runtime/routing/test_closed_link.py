@@ -101,3 +101,20 @@ async def test_no_attempt_of_a_repeated_read_starts_after_it_has_timed_out(ahead
             await reading
         await asyncio.sleep(1)
         assert await reader.count() == 0
+
+
+@simulated
+async def test_a_repeated_read_expires_in_time_even_if_no_cancel_arrives() -> None:
+    async with cluster(3) as c:
+        reader = next(ref for key in range(99) if c.owner(ref := c.node(0).ref(Reader, key)) is c.node(1))
+        await tell(reader.block)
+        reading = asyncio.ensure_future(using(reader, timeout=2).read())
+        await asyncio.sleep(1)
+        await c.reset(0, 1)
+        await asyncio.sleep(0.7)
+        await c.cut(0, 1)
+        with pytest.raises(CallTimeout):
+            await reading
+        await asyncio.sleep(0.3)
+        await c.heal()
+        assert await reader.count() == 0
