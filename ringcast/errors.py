@@ -142,7 +142,7 @@ class CallCycle(CallError):
 
 
 class WrongArguments(CallError, TypeError):
-    """The arguments do not match the handler's signature on the actor's node. The handler has not run."""
+    """The handler has not run: the arguments do not fit its signature, or an earlier use of the idempotency key."""
 
 
 class WorkerLost(CallError, BrokenExecutor):

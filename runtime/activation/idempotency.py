@@ -16,7 +16,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, CodecError
+from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
 from .envelope import ClientSink, Sealer, Sink
 
@@ -127,7 +127,7 @@ class Remembered:
         """Answer a duplicate from memory, or have it wait for the first."""
         if _arguments_digest(arguments, sink) != self.arguments:
             what = f"{actor}.{method}: this idempotency key was used with other arguments; take a new key"
-            sink.fail(number, CallError(what, certainty=NOT_SENT, actor=actor, method=method))
+            sink.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
             self._answer(sink, number, self._value)
         else:

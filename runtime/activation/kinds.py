@@ -372,8 +372,9 @@ class Kinds:
         if node is not None:
             if node in self.members or node == self._node_id:
                 return node
+            gone = f"{display(kind.name, key)} ran on node {node}, which has left the cluster or was lost"
             raise Unreachable(
-                f"{display(kind.name, key)} ran on node {node}, which has left the cluster or was lost: spawn it again",
+                f"{gone}: spawn it again" if is_spawned(key) else f"node {node} has left the cluster or was lost",
                 certainty=NOT_SENT,
                 actor=display(kind.name, key),
                 node=node,

@@ -5,6 +5,7 @@ The totals are updated incrementally: summing a thousand connections for each ca
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from ..config import NodeConfig
@@ -21,17 +22,56 @@ class Budget:
         self.calls = 0
         self.tells = 0
         """The calls that end without any further frame from their client."""
-        self.stalled: list[Callable[[], None]] = []
+        self._stalled: list[Callable[[], None]] = []
         """For each connection that waits for room, the function that continues it."""
+        self._patience: asyncio.TimerHandle | None = None
+        self._are_tells_stuck = False
+        """Whether connections have waited for a whole ask timeout, and no tell has ended since they began to."""
         self.bytes = 0
         """The sum of the connections' accounts: arguments of pending calls, and announced large messages."""
         self.quota = TimeQuota(share)
 
     def must_wait(self, config: NodeConfig) -> bool:
         """Return whether there is no room for another call now, but tells are under way that will make room."""
-        return self.tells > 0 and (
-            self.calls >= config.client_calls or 2 * self.bytes > 3 * config.client_in_flight_bytes
-        )
+        is_full = self.calls >= config.client_calls or 2 * self.bytes > 3 * config.client_in_flight_bytes
+        return is_full and self.tells > 0 and not self._are_tells_stuck
+
+    def stall(self, resume: Callable[[], None], config: NodeConfig) -> None:
+        """Call `resume` once there is room, or no tell has ended for an ask timeout.
+
+        A connection that waits is not read, so without that limit even its end would never be noticed.
+        """
+        self._stalled.append(resume)
+        self._continue(config)
+
+    def call_ended(self, config: NodeConfig, *, is_tell: bool) -> None:
+        """Stop counting a call, and continue the connections that waited for that."""
+        self.calls -= 1
+        if is_tell:
+            self.tells -= 1
+            self._are_tells_stuck = False
+            self._stop_timer()
+        if self._stalled:
+            self._continue(config)
+
+    def _continue(self, config: NodeConfig) -> None:
+        def give_up() -> None:
+            self._are_tells_stuck = True
+            self._continue(config)
+
+        loop = asyncio.get_running_loop()
+        if self.must_wait(config):
+            self._patience = self._patience or loop.call_later(config.ask_timeout, give_up)
+            return
+        self._stop_timer()
+        stalled, self._stalled = self._stalled, []
+        for resume in stalled:
+            loop.call_soon(resume)
+
+    def _stop_timer(self) -> None:
+        if self._patience is not None:
+            self._patience.cancel()
+            self._patience = None
 
     def is_unused(self, now: float) -> bool:
         """Return whether the budget equals a new one and can be discarded."""

@@ -1,9 +1,11 @@
 """The gateway's side of one client connection: admits the client's calls and relays them.
 
 The memory that a client can occupy is bounded. Calls above the limits on number and bytes wait as long as tells are
-under way, because the sender of a tell would not see a refusal. Otherwise they are refused: asks and streams may need
-frames that are behind the waiting call. Nothing is stored for class names that no member hosts. Reading pauses while
-frames wait to be processed (see `pace`), and while the client is not reading its replies.
+under way and ending, because the sender of a tell sees a refusal only as a dead letter. Otherwise they are refused:
+asks and streams may need frames that are behind the waiting call.
+
+Nothing is stored for class names that no member hosts. Reading pauses while frames wait to be processed (see `pace`),
+and while the client is not reading its replies.
 """
 
 from __future__ import annotations
@@ -201,11 +203,7 @@ class ClientLink(Link):
         self.under_way.discard(call)
         self._asked.pop(call.asked, None)
         self.account.remove(call.size)
-        budget = self.budget
-        budget.calls -= 1
-        budget.tells -= not call.asked
-        while budget.stalled and not budget.must_wait(self.gateway.config):
-            self.loop.call_soon(budget.stalled.pop(0))
+        self.budget.call_ended(self.gateway.config, is_tell=not call.asked)
         call.receipt.set_result(None)
         if self._has_left and not self._asked:
             self.loop.call_soon(self.close, self._bye_reason)  # after the reply has been queued
@@ -270,7 +268,7 @@ class ClientLink(Link):
             if self._weighing is not None:
                 next(self._weighing, None)
             elif self._pending[0][0] == wire.CALL and self.budget.must_wait(self.gateway.config):
-                self.budget.stalled.append(lambda: self.gateway.pace.enter(self))
+                self.budget.stall(lambda: self.gateway.pace.enter(self), self.gateway.config)
                 return False
             else:
                 self.received += 1

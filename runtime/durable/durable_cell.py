@@ -29,13 +29,13 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.clock import monotonic
 from ringcast.errors import (
     NOT_SENT,
-    CallError,
     Certainty,
     CodecError,
     ConfigError,
     RingcastError,
     StaleActivation,
     StoreError,
+    WrongArguments,
 )
 
 from ...actors.actor import Actor
@@ -392,7 +392,7 @@ class DurableCell(Cell):
             return await self._transact(super()._run_handler(envelope), envelope, key)
         arguments, value = self.store.codec.unpack(found)
         if arguments != sink.arguments:
-            raise CallError(
+            raise WrongArguments(
                 f"{self.name}.{method}: this idempotency key was used with other arguments; take a new key",
                 certainty=NOT_SENT,
                 actor=self.name,

@@ -160,8 +160,8 @@ class NodeStore:
                     if is_refusal(error):
                         raise StoreError(f"{what} not its own: {error.args[0]}", certainty=NOT_SENT) from error
                     raise StoreError(
-                        f"{what} not there: {error.args[0]}; start it, or have the node wait with "
-                        f"NodeConfig(store_start_timeout=…)",
+                        f"{what} not there: {error.args[0]}. Check its address, and that the server runs and has "
+                        f"that database. To wait for it, set NodeConfig(store_start_timeout=…)",
                         certainty=NOT_SENT,
                     ) from error
                 self._log.warning("the store is not there yet", error=str(error))

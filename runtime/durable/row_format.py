@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
 
+from ..codec.records import derives
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
@@ -98,7 +99,8 @@ class RowFormat:
             row = self._form.pack(self._codec, FORMAT, state, _EMPTY)  # its last byte is the empty list
             return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
         except CodecError as error:
-            raise type(error)(str(self._codec.explain(self._form.content(state), "self.state"))) from error
+            shown = state if derives(state.__class__, "pydantic", "BaseModel") else self._form.content(state)
+            raise type(error)(str(self._codec.explain(shown, "self.state"))) from error
 
     async def packs_to(self, state: Any, packed: bytes) -> bool:
         """Return whether ``pack(state) == packed``, without blocking the loop."""

@@ -12,7 +12,7 @@ import inspect
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
-from typing import Any, cast
+from typing import Any, cast, get_origin
 
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
@@ -38,7 +38,8 @@ def checked_providers(provide: object) -> dict[str, Provider]:
             raise ConfigError(f"provide has the key {key!r:.100}: a key is a class, a protocol or a NewType")
         if name in providers:
             raise ConfigError(f"provide has two types that are both called {name}: rename one")
-        if not callable(provider) or _is_context_manager(provider):
+        is_value = (get_origin(key) or key) in type(provider).__mro__[:-1]  # a sessionmaker is a callable value
+        if is_value or not callable(provider) or _is_context_manager(provider):
             raise ConfigError(
                 f"the provider of {name} is an object of type {type(provider).__name__}, and has to be a function: "
                 f"give the function without calling it, or `lambda: value` for a value that exists"

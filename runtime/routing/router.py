@@ -503,8 +503,9 @@ class Router:
         """Raise `RuntimeError` unless the caller runs on this router's event loop."""
         if running_loop() is not self.loop:
             raise RuntimeError(
-                f"{what} was called in another event loop than the one of node {self.node_id}; from a thread: "
-                f"asyncio.run_coroutine_threadsafe(ref.method(…), loop).result(), with the node's loop"
+                f"{what} was called in another event loop than the one of node {self.node_id}. In a route, "
+                f"make it `async def`. From a thread, use ringcast.connect(), or asyncio.run_coroutine_threadsafe("
+                f"ref.method(…), loop).result() with the asyncio.get_running_loop() of the code that starts the node"
             )
 
     # ---- local delivery ----------------------------------------------------------------------

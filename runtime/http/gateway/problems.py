@@ -96,6 +96,8 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             return problem_of_status(error, certainty)
         case NotAllowed():
             status, detail = 403, str(error)
+        case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
+            status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
         case WrongArguments() if is_unsent:
             status, detail = 422, error.args[0]
         case CallTimeout():
@@ -112,8 +114,6 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             status, detail = 503, "The actor's state cannot be loaded or saved now. Try again."
         case StoreError():
             status, detail = 502, "The store became unavailable during the call. The call may have had effects."
-        case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
-            status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
         case CallError() if certainty is MAYBE_EXECUTED and "was cancelled by its actor" in str(error):
             status, detail = 409, "The actor has cancelled the call."
         case _:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringcast import Actor, CallError, submit, tell, using
+from ringcast import Actor, CallError, WrongArguments, submit, tell, using
 from ringcast.runtime.activation import idempotency as once
 from tests.unit.runtime.outside import Cart, outside
 from tests.unit.runtime.places import Place, eventually, gates, raised
@@ -101,6 +101,7 @@ async def test_other_arguments_are_an_error(place: Place) -> None:
     error = await raised(till.add(3))
     assert isinstance(error, CallError)
     assert "other arguments" in str(error)
+    assert isinstance(error, WrongArguments)
     assert await till.total() == 2
 
 

@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import pytest
 
-from ringcast import Actor, Client, Node, NodeConfig, Seeds, Unreachable, tell
+from ringcast import Actor, Client, MailboxFull, Node, NodeConfig, Seeds, Unreachable, tell
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import eventually, new_cluster
 
@@ -104,3 +104,19 @@ async def test_a_client_waits_for_a_node_that_is_still_joining() -> None:
         await client.ref(Sluice, 1).ping()
         await client.close()
         await first.leave()
+
+
+@simulated(tls=True)
+async def test_a_client_waits_for_tells_that_are_stuck_only_for_an_ask_timeout() -> None:
+    async def send(client: Client) -> None:
+        for key in range(2):
+            await tell(client.ref(Slow, key).work, 3600)
+        with pytest.raises(MailboxFull, match="client_calls=2"):
+            await client.ref(Slow, 2).work(0)
+
+    async with cluster(1, config=NodeConfig(client_calls=2, ask_timeout=5)) as c:
+        client, began = await c.client(ask_timeout=60), c.now
+        await client.run(send)
+        assert 4.5 < c.now - began < 6
+        await client.close()
+        await c.until(lambda: not c.node(0).stats()["clients"], 1, "the connection's end")

@@ -14,13 +14,13 @@ import pytest_asyncio
 from ringcast import (
     MAYBE_EXECUTED,
     NOT_SENT,
-    CallError,
     CodecError,
     ConfigError,
     NodeConfig,
     StaleActivation,
     StoreError,
     VersionConflict,
+    WrongArguments,
     tell,
     using,
 )
@@ -234,7 +234,7 @@ async def test_a_key_with_other_arguments_is_a_mistake(book: Book, place: Place)
     once = using(book, idempotency_key="k")
     await once.add(5)
     for _ in range(2):
-        with pytest.raises(CallError, match="other arguments"):
+        with pytest.raises(WrongArguments, match="other arguments"):
             await once.add(6)
         await place.node.stop(book)
     assert await book.nothing() == 5

@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, NewType, Protocol, Self, assert_type
 from unittest import mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -254,6 +255,7 @@ def test_providers_close_after_the_actors_in_a_program_that_never_leaves() -> No
         ({"model": made}, "a key is a class"),
         ({Model | None: made}, "a key is a class"),
         ({Model: Scripted("hello")}, "lambda: value"),
+        ({Mock: Mock()}, "lambda: value"),  # a value that can be called, as a sessionmaker can
         ({Model: asynccontextmanager(generated_later)()}, "without calling it"),
         ({Model: Scripted}, "without arguments .*'text'"),
         ({Region: str, NewType("Region", int): int}, "both called"),
