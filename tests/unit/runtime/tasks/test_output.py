@@ -61,11 +61,11 @@ def test_an_async_task_sends_its_own_lines_and_records_within_the_bound(
         for _ in range(3 * BURST_BYTES // 1000):
             print("x" * 999)
 
-    pool.submit(talk).result()
+    _ = pool.submit(talk).result()
     mark = f"[{far.node}]"
     assert capsys.readouterr() == (f"{mark} one line\n", f"{mark} unfinished ?\n")
     assert [record.getMessage() for record in caplog.records if record.name == "shop.async"] == [f"{mark} 3 left"]
-    pool.submit(flood).result()
+    _ = pool.submit(flood).result()
     out, err = capsys.readouterr()
     assert len(out) < 1.5 * BURST_BYTES
     assert "were dropped" in err
