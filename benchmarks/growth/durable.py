@@ -156,7 +156,7 @@ async def messages(node: Node, rounds: int) -> None:
         await arrived
 
     async def process(_: int = 0) -> None:
-        key = "process", next(numbers)
+        key = f"process {next(numbers)}"
         ended = finished[key] = loop.create_future()
         await node.ref(History, key).step(STEPS)
         await ended
