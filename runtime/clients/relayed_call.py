@@ -90,6 +90,11 @@ class RelayedCall(Call):
         """Whether the handler returned a value. A sealed exception cannot be told apart from other errors."""
         return self.has_answer
 
+    @property
+    def is_told(self) -> bool:
+        """See `Call.is_told`."""
+        return not self.asked
+
     def set_result(self, result: Any) -> None:
         """Forward the sealed reply."""
         self.has_answer = True

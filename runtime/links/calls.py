@@ -120,6 +120,11 @@ class Call(asyncio.Future[Any]):
         return self.done() and not self.cancelled() and not isinstance(self.exception(), CallError)
 
     @property
+    def is_told(self) -> bool:
+        """Whether the call carries a client's tell, which runs at most once."""
+        return False
+
+    @property
     def accepted(self) -> asyncio.Future[None] | None:
         """The future, if any, to resolve when a local mailbox accepts the message."""
         return None
@@ -133,10 +138,8 @@ class Call(asyncio.Future[Any]):
         """Return the error of the whole call, given that of its last attempt."""
         if isinstance(error, CallError | StoreError) and error.certainty is NOT_SENT and self.repeats:
             error = copy.copy(error)  # other calls may share it
-            error.args, error.certainty = (
-                (f"{error.args[0]}; an earlier attempt was sent, and may take effect",),
-                MAYBE_EXECUTED,
-            )
+            error.args = (f"{error.args[0]}; an earlier attempt was sent, and may take effect",)
+            error.certainty = MAYBE_EXECUTED
         return error
 
     def fail(self, error: BaseException) -> None:

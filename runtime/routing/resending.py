@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import msgpack
 
+from ...actors.messages import TIMEOUT_MAX
 from ..links.calls import Call, Parcel
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X
 from ..transport.turn_effects import outline
@@ -20,7 +21,7 @@ _HEAD_BYTES = 1 << 16
 def may_run_again(call: Call) -> bool:
     """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
     message, sent = call.message, call.parcel
-    if sent is None or message.streams:
+    if sent is None or message.streams or call.is_told:
         return False
     if message.options.read_only:
         return True
@@ -52,6 +53,8 @@ def queue_again(call: Call, *, is_ahead: bool) -> None:
 
 def with_time_left(frame: bytes, seconds: float) -> bytes:
     """Return a call's frame with another time limit, so that a repetition expires together with the first attempt."""
+    if seconds > TIMEOUT_MAX:  # a client may name any limit, or none
+        return frame
     packing = cast("Any", msgpack)
     head = packing.Unpacker(read_size=256)
     head.feed(frame[:_HEAD_BYTES])

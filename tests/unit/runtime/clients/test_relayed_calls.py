@@ -67,3 +67,18 @@ async def test_a_read_that_the_gateway_has_repeated_is_not_reported_as_not_sent(
             await reading
         assert raised.value.certainty is not NOT_SENT
         await blocking
+
+
+@simulated(tls=True)
+async def test_a_gateway_does_not_repeat_a_tell_to_a_read_only_handler() -> None:
+    async with cluster(2) as c:
+        client, key = await c.client(0), key_on(c, Reader, c.node(1))
+
+        async def send(client: Client) -> None:
+            await tell(client.ref(Reader, key).read)
+
+        await client.run(send)
+        await c.until(lambda: bool(STARTED), 1, "the first attempt")
+        await c.reset(c.node(0), c.node(1))
+        await c.until(lambda: not c.node(0).stats()["client_calls_pending"], 10, "its end")
+        assert STARTED == ["read"]
