@@ -168,32 +168,36 @@ class WatchHandover:
             del self._kept[watch_id]
 
     async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity]) -> None:
-        """Hand a watch to the watcher's owner, which also detects whether the target has ended meanwhile."""
-        kinds = self._host.kinds
-        parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since
-        reason: str | None = None
+        """Hand a watch to the watcher's owner, and fire it there if its target has ended meanwhile."""
         me = self._registry.me
         first = [backup for backup in record.backups if backup in runs]
-        pause = first.index(me) * RETRY_DELAY if me in first else 0.0
         try:
-            await asyncio.sleep(pause)
-            while self._kept.get(record.id) == record:
-                owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
-                try:
-                    if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
-                        owner = self._host.node_id
-                    if owner is not None and await self._system.call(owner, "rewatch", *parts, reason):
-                        if reason is not None or (reason := await self._missed_stop(record)) is None:
-                            break
-                        continue
-                except CallError as error:
-                    self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
-                await self._host.wait_for_view(RETRY_DELAY)
+            await asyncio.sleep(first.index(me) * RETRY_DELAY if me in first else 0.0)
+            if self._kept.get(record.id) != record:
+                return
+            await self._rewatch(record, None)
+            if (reason := await self._missed_stop(record)) is not None:
+                await self._rewatch(record, reason)
             if self._kept.get(record.id) == record:
                 del self._kept[record.id]
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
             self._handing.discard(record.id)
+
+    async def _rewatch(self, record: WatchRecord, reason: str | None) -> None:
+        """Repeat a handover until it is accepted. Without a `reason`, the new owner's own record also ends that."""
+        kinds = self._host.kinds
+        parts = *record.id, record.hint, None if record.host is None else [*record.host], record.since, reason
+        while reason is not None or self._kept.get(record.id) == record:
+            owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
+            try:
+                if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
+                    owner = self._host.node_id
+                if owner is not None and await self._system.call(owner, "rewatch", *parts):
+                    return
+            except CallError as error:
+                self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
+            await self._host.wait_for_view(RETRY_DELAY)
 
     async def _missed_stop(self, record: WatchRecord) -> str | None:
         """Return the reason of a keyed target's stop that the lost node has missed; None if there was none."""

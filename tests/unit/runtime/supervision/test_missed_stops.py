@@ -123,7 +123,7 @@ async def test_a_stop_before_the_watch_began_is_not_reported_but_a_later_one_is(
         assert NOTICES == ["stopped"]
 
 
-@simulated
+@simulated(seeds=8)  # which node is the first backup, and whether it is one again, depends on the ids
 async def test_a_keyed_watcher_hears_of_a_stop_before_its_node_was_removed() -> None:
     async with cluster(4) as c:
         target = c.node(0).ref(Saved, key_on(c, Saved, c.node(1)))
