@@ -42,8 +42,8 @@ class Watcher(Actor):
         NOTICES.append(reason)
 
 
-def key_on(c: Cluster, cls: type[Actor], node: ClusterNode) -> int:
-    return next(key for key in range(1000) if c.owner(c.ref(cls, key)) is node)
+def key_on(c: Cluster, cls: type[Actor], node: ClusterNode, first: int = 0) -> int:
+    return next(key for key in range(first, 1000) if c.owner(c.ref(cls, key)) is node)
 
 
 async def watch_on(node: ClusterNode, cls: type[Actor], key: int) -> asyncio.Future[None]:
@@ -123,11 +123,12 @@ async def test_a_stop_before_the_watch_began_is_not_reported_but_a_later_one_is(
         assert NOTICES == ["stopped"]
 
 
-@simulated(seeds=8)  # which node is the first backup, and whether it is one again, depends on the ids
-async def test_a_keyed_watcher_hears_of_a_stop_before_its_node_was_removed() -> None:
+@pytest.mark.parametrize("first_key", range(0, 120, 20))  # the key decides the backups, and the watcher's next node
+@simulated
+async def test_a_keyed_watcher_hears_of_a_stop_before_its_node_was_removed(first_key: int) -> None:
     async with cluster(4) as c:
         target = c.node(0).ref(Saved, key_on(c, Saved, c.node(1)))
-        await c.ref(Watcher, key_on(c, Watcher, c.node(2))).watch(target)
+        await c.ref(Watcher, key_on(c, Watcher, c.node(2), first_key)).watch(target)
         await cut_off(c)
         await c.node(0).stop(target)
         await asyncio.sleep(15)
