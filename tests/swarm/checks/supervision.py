@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from ..record import Name, record
+from ..switches import HARSH
 from .promises import Violation
 
 
@@ -20,7 +21,7 @@ def children() -> Iterator[Violation]:
 
 
 def watches() -> Iterator[Violation]:
-    was_harsh = record.was_harsh
+    was_harsh, harsh_faults = record.was_harsh, sum(fault.kind in HARSH for fault in record.faults)
     for name, victim in record.victims.items():
         for watcher, since in victim.watchers.items():
             if watcher.key in record.gone:
@@ -30,7 +31,10 @@ def watches() -> Iterator[Violation]:
                 f"{watcher} watches {victim.kind} {name} since {since:.4f}; stop() from {victim.stopping} to "
                 f"{victim.stopped}; notices: {notices}"
             )
-            may_miss_it = was_harsh and victim.kind != "spawned" and watcher.kind == "Child"
+            # Only its own node knows of a keyed actor's stop: a keyed watcher misses it if both their nodes fail.
+            # A spawned watcher that is lost does not ask there.
+            least = {"Child": 1, "task": math.inf}.get(watcher.kind, 2)
+            may_miss_it = victim.kind != "spawned" and harsh_faults >= least
             if victim.stopped is not None and not notices and not may_miss_it:
                 yield Violation(f"watcher-not-told:{'spawned' if victim.kind == 'spawned' else 'keyed'}", evidence)
             if len(notices) > 1 and not was_harsh:
