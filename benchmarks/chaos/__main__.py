@@ -2,7 +2,7 @@
 
 Five node processes run with the LAN profile on the loopback. Scenarios that drop packets use network namespaces (root,
 ``ip``, ``nft``). ``python -m benchmarks.chaos a g`` selects scenarios. Exits with 1 if a target is missed. A full run
-takes most of an hour.
+takes about 35 minutes.
 """
 
 from __future__ import annotations
