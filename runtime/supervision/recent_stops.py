@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ringcast.delays import delays
@@ -34,21 +33,6 @@ BATCH = 200
 Target = tuple[str, Any]
 
 
-@dataclass(slots=True)
-class Stop:
-    """The last stop of a keyed actor.
-
-    Attributes:
-        reason: The reason that its watchers get.
-        view: The number of the view in which it happened.
-        unheard: The number of notices that each node incarnation has not acknowledged, also of earlier stops.
-    """
-
-    reason: str
-    view: int
-    unheard: Counter[Identity] = field(default_factory=Counter["Identity"])
-
-
 class RecentStops:
     """The last stops of keyed actors on one node, and the way to ask other nodes for theirs."""
 
@@ -56,35 +40,46 @@ class RecentStops:
         """Install the request handler."""
         self._host = host
         self._system = system
-        self._stops: OrderedDict[Target, Stop] = OrderedDict()
+        self._stops: OrderedDict[Target, tuple[str, int]] = OrderedDict()
+        """The reason of each actor's last stop, and the number of the view in which it happened."""
+        self._last = "", 0
+        """The latest of these pairs. Stops share it, to take little memory."""
+        self._unheard: dict[Target, Counter[Identity]] = {}
+        """For the few actors that have any: the notices that each node incarnation has not acknowledged."""
         system.verbs["missed_stops"] = self._on_missed_stops
 
     def add(self, target: Target, reason: str) -> None:
         """Remember that a keyed actor has ended on this node."""
-        stop = self._stops.setdefault(target, Stop(reason, 0))
-        stop.reason, stop.view = reason, self._host.view_number
+        if (stop := (reason, self._host.view_number)) != self._last:
+            self._last = stop
+        self._stops[target] = self._last
         self._stops.move_to_end(target)
         if len(self._stops) > STOPS_MAX:
-            self._stops.popitem(last=False)
+            self._unheard.pop(self._stops.popitem(last=False)[0], None)
 
     def follow_notice(self, target: Target, node: str, notice: asyncio.Task[None] | None) -> None:
         """Count the notice of a remembered stop as unheard, unless it ends while `node` is still the same member."""
-        stop, member = self._stops.get(target), self._host.kinds.members.get(node)
-        if stop is None or member is None or notice is None:
+        member = self._host.kinds.members.get(node)
+        if target not in self._stops or member is None or notice is None:
             return
-        run = member.identity
-        stop.unheard[run] += 1
+        run, unheard = member.identity, self._unheard.setdefault(target, Counter())
+        unheard[run] += 1
 
         def ended(_: object) -> None:
             if (now := self._host.kinds.members.get(node)) is not None and now.identity == run:
-                stop.unheard -= Counter([run])
+                unheard[run] -= 1
+                if not unheard.total() and self._unheard.get(target) is unheard:
+                    del self._unheard[target]
 
         notice.add_done_callback(ended)
 
     async def _on_missed_stops(self, run: list[Any] | None, since: int, targets: list[list[Any]]) -> list[str | None]:
-        stops = (self._stops.get((name, key)) for name, key in targets)
-        lost = run and (run[0], run[1])
-        return [stop.reason if stop and (stop.view > since or lost in stop.unheard) else None for stop in stops]
+        def missed(target: Target) -> str | None:
+            reason, view = self._stops.get(target, (None, 0))
+            is_unheard = run is not None and target in self._unheard and self._unheard[target][run[0], run[1]] > 0
+            return reason if view > since or is_unheard else None
+
+        return [missed((name, key)) for name, key in targets]
 
     async def missed(
         self, run: Identity | None, since: int, targets: Sequence[Target], nodes: Iterable[str]
