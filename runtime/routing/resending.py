@@ -15,7 +15,7 @@ _TTL_AT = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
 """The place of the time limit in each kind of frame."""
 
 _HEAD_BYTES = 1 << 16
-"""What is searched for it. Only a key can make the items before it long."""
+"""The bytes at a frame's start that are searched for its time limit. Only a long key can push the limit beyond them."""
 
 
 def may_run_again(call: Call) -> bool:

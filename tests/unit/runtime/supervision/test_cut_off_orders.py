@@ -1,4 +1,4 @@
-"""What a node does while it is cut off takes effect in the cluster later or never. In virtual time."""
+"""Stops, halts and repeated calls that involve a cut-off node report truly what took effect. In virtual time."""
 
 from __future__ import annotations
 
