@@ -18,7 +18,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ringcast.clock import monotonic
-from ringcast.errors import CallError, CodecError, MailboxFull, NotAllowed, RingcastError, StoreError
+from ringcast.errors import CallError, MailboxFull, NotAllowed, RingcastError, StoreError
 
 from ...actors.ref import ActorRef, display, is_spawned
 from ...discovery.partitions.groups import BUILT_IN
@@ -222,8 +222,8 @@ class Post:
             args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
             args, kwargs = codec.decoded_for(message.function, (args, kwargs))  # a class may have been renamed
             cell = self._cell(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
-        except (CallError, CodecError) as error:
-            delivery.end_with((_text(error), isinstance(error, CodecError)))
+        except Exception as error:  # one that escaped would stop the sender's line without a word
+            delivery.end_with((_text(error), not isinstance(error, CallError)))
             return delivery
         cell.accept_local((message, tuple(args), kwargs or None, delivery, 0, math.inf, (), None))
         return delivery

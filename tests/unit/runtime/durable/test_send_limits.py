@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from ringcast import DurableActor, MailboxFull, Node, stored_dict, stored_list, testing
+from ringcast.runtime.durable.post import Post
 from ringcast.runtime.stores import MemoryStore
 
 BLOB = 1000
@@ -80,3 +81,19 @@ async def test_a_small_collection_reads_little_of_its_large_neighbour(monkeypatc
         assert max(sizes) < 2 * BLOB
         await album.clear_titles()
         assert max(sizes) <= 10 * BLOB
+
+
+@testing.simulated
+async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    find_cell = Post._cell
+
+    def fail_once(*_: object) -> None:
+        monkeypatch.setattr(Post, "_cell", find_cell)
+        raise RuntimeError("once")
+
+    monkeypatch.setattr(Post, "_cell", fail_once)
+    async with testing.cluster(1) as cluster:
+        process = cluster.ref(Process, 0)
+        await process.charge()
+        await asyncio.sleep(60)
+        assert await process.shipped() == 1
