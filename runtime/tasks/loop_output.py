@@ -12,6 +12,7 @@ import contextlib
 import logging
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from contextvars import ContextVar
 from typing import Any
@@ -50,23 +51,32 @@ class _Output:
     def __init__(self, deliver: Callable[[str, str], None], allowance: Allowance) -> None:
         self._deliver, self._allowance = deliver, allowance
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
+        self._written: deque[tuple[str, str]] = deque()
         self._unfinished: dict[str, str] = {}
 
     def write(self, stream: str, text: str) -> None:
-        if threading.get_ident() != self._thread:
-            self._loop.call_soon_threadsafe(self.write, stream, text)
-            return
-        text = self._unfinished.pop(stream, "") + text
-        end = text.rfind("\n") + 1
-        if len(text) - end > LINE_BYTES:
-            end = len(text)
-        self._unfinished[stream] = text[end:]
-        self._pass_on(stream, text[:end])
+        # One queue for all threads: the task may go on, or end, before the loop has seen what its thread wrote.
+        self._written.append((stream, text))
+        if threading.get_ident() == self._thread:
+            self._pass_on_lines()
+        else:
+            self._loop.call_soon_threadsafe(self._pass_on_lines)
 
     def close(self) -> None:
+        self._pass_on_lines()
         while self._unfinished:
             self._pass_on(*self._unfinished.popitem())
         self._allowance.tell_dropped(self._deliver)
+
+    def _pass_on_lines(self) -> None:
+        while self._written:
+            stream, text = self._written.popleft()
+            text = self._unfinished.pop(stream, "") + text
+            end = text.rfind("\n") + 1
+            if len(text) - end > LINE_BYTES:
+                end = len(text)
+            self._unfinished[stream] = text[end:]
+            self._pass_on(stream, text[:end])
 
     def _pass_on(self, stream: str, text: str) -> None:
         step = len(text) if stream == RECORDS else LINE_BYTES

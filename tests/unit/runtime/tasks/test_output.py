@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
 import os
 import re
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -143,3 +145,18 @@ async def test_capturing_takes_only_the_tasks_output_and_puts_everything_back(
     assert sent == [("stdout", "of the task\n")]
     assert capsys.readouterr().out == "of the application\n"
     assert (sys.stdout, sys.stderr, logging.getLogRecordFactory()) == before
+
+
+async def test_what_a_tasks_thread_prints_keeps_its_place_although_the_loop_has_not_run() -> None:
+    def print_in_a_thread(text: str) -> None:
+        thread = threading.Thread(target=contextvars.copy_context().run, args=(print, text))
+        thread.start()
+        thread.join()
+
+    sent: list[str] = []
+    with captured(lambda _, text: sent.append(text), Allowance()):
+        print("one", end=" ")
+        print_in_a_thread("line")
+        print("two", end=" ")
+        print_in_a_thread("lines")
+    assert sent == ["one line\n", "two lines\n"]
