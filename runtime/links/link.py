@@ -345,12 +345,9 @@ class Link(Outbound):
                 self._receive_other(code, frame)
 
     def deliver(self, cell: Cell, envelope: Envelope) -> None:
-        """Start an ask of this read inline if the actor is idle and the time slice is not used up; otherwise queue it.
-
-        Later asks of the read for the same actor are queued, because draining many is cheaper than starting each.
-        """
+        """Start an ask of this read inline if the actor is idle and the time slice is not used up, or else queue it."""
         message, now = envelope[0], self._read_at
-        if cell.task is None and cell.since != now and message.may_begin and monotonic() < now + SLICE:
+        if cell.task is None and message.may_begin and monotonic() < now + SLICE:
             value = cell.run_now(envelope, now)
             if value is not NOT_NOW:
                 cell.owe(self, message)
