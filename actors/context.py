@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, cast
@@ -66,7 +66,7 @@ class Activation(Protocol):
     def provided(self) -> Mapping[str, object]: ...  # noqa: D102
     @property
     def message_id(self) -> str | None: ...  # noqa: D102
-    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None: ...  # noqa: D102
+    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None: ...  # noqa: D102
     def ref(self, cls: type[Any], key: Any) -> Any: ...  # noqa: D102
     def open(self, what: str, /, *args: Any, **options: Any) -> Any: ...  # noqa: D102
     async def spawn(self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None) -> Any: ...  # noqa: D102
@@ -291,7 +291,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
         """
         return self._activation.message_id
 
-    async def send(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def send(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
         """Save a message with a durable actor's turn, and deliver it afterwards: ``await context.send(ref.add, 1)``.
 
         `method` is a message of a ref, `put` of a queue, or `publish` of a topic. The message survives crashes and
@@ -306,7 +306,12 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess):
             RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable, or the arguments do not fit the handler.
         """
-        await self._activation.send(method, args, kwargs)
+        self._activation.send(method, args, kwargs)  # at once: a forgotten `await` must not save the turn without it
+
+        async def send() -> None:
+            pass
+
+        return send()
 
     async def save(self) -> None:
         """Save a durable actor's state now, and release the tells, spawns and timers held back so far in this turn.

@@ -141,7 +141,7 @@ class ActivationContext:
         sink = turn[2][SINK] if turn is not None and turn[0] is self._cell else None
         return sink.message_id if isinstance(sink, Delivery) else None
 
-    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("send()")
 

@@ -30,7 +30,7 @@ class DurableContext(ActivationContext):
         """Delete the state with the turn's save."""
         await self._durable.delete_state()
 
-    async def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Save a message with the state, and deliver it afterwards."""
         cell = self._durable
         cell.require_change("context.send()")

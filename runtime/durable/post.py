@@ -152,7 +152,7 @@ class Post:
             node = await self._locate(kinds.ref_by_name(*target), afresh=is_again)
             blob = None if node == self._host.node_id else kinds.blob(name)
             done, outcome, why = await self._system.call(node, "deliver", name, key, blob, sender, messages, is_last)
-        except RingcastError as error:
+        except Exception as error:  # one that escaped would stop the sender's line without a word
             return Report(0, Outcome.WAITS, _text(error))
         return Report(done, Outcome(outcome), why)
 
@@ -222,7 +222,7 @@ class Post:
             args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
             args, kwargs = codec.decoded_for(message.function, (args, kwargs))  # a class may have been renamed
             cell = self._cell(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
-        except Exception as error:  # one that escaped would stop the sender's line without a word
+        except Exception as error:
             delivery.end_with((_text(error), not isinstance(error, CallError)))
             return delivery
         cell.accept_local((message, tuple(args), kwargs or None, delivery, 0, math.inf, (), None))

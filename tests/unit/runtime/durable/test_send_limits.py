@@ -21,6 +21,9 @@ class Process(DurableActor[int], name="test.LimitedProcess"):
     async def charge(self) -> None:
         await self.context.send(self.ship)
 
+    async def charge_without_await(self) -> None:
+        self.context.send(self.ship).close()  # closing only spares the test Python's warning
+
     async def ship(self) -> None:
         self.state += 1
 
@@ -83,17 +86,29 @@ async def test_a_small_collection_reads_little_of_its_large_neighbour(monkeypatc
         assert max(sizes) <= 10 * BLOB
 
 
+@pytest.mark.parametrize("step", ["_begin", "_cell"])
 @testing.simulated
-async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(monkeypatch: pytest.MonkeyPatch) -> None:
-    find_cell = Post._cell
+async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(
+    monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    original = getattr(Post, step)
 
     def fail_once(*_: object) -> None:
-        monkeypatch.setattr(Post, "_cell", find_cell)
+        monkeypatch.setattr(Post, step, original)
         raise RuntimeError("once")
 
-    monkeypatch.setattr(Post, "_cell", fail_once)
+    monkeypatch.setattr(Post, step, fail_once)
     async with testing.cluster(1) as cluster:
         process = cluster.ref(Process, 0)
         await process.charge()
         await asyncio.sleep(60)
+        assert await process.shipped() == 1
+
+
+@testing.simulated
+async def test_a_message_is_sent_although_the_await_is_forgotten() -> None:
+    async with testing.cluster(1) as cluster:
+        process = cluster.ref(Process, 0)
+        await process.charge_without_await()
+        await asyncio.sleep(1)
         assert await process.shipped() == 1
