@@ -103,11 +103,11 @@ class Seals:
         """Return the error that a member has packed for a client."""
         return error_from_wire(wire, self._codec)
 
-    def failure(self, error: BaseException, caller: Identity, *, is_told: bool) -> list[Any]:
+    def failure(self, error: BaseException, message: Message, caller: Identity, *, is_told: bool) -> list[Any]:
         """Return the error of a call in wire format. Its traceback goes to the caller or into this node's log."""
         is_for_member = caller.signed_by == HTTP_SIGNER
         if is_told or not (is_for_member or self._has_tracebacks):
-            self._withheld.add(error, caller.name, is_told=is_told)
+            self._withheld.add(error, f"{short_name(message.class_name)}.{message.name}", caller.name, is_told=is_told)
         return error_to_wire(error, self._node_id, self._codec) if is_for_member and not is_told else self.error(error)
 
     def caller(self, packed: bytes) -> Identity:
@@ -171,21 +171,23 @@ def check_exposed(message: Message, key: Any) -> None:
 class SealedReplies(ClientSink):
     """The sink of a call that a gateway makes for a client."""
 
-    __slots__ = ("is_told", "packed", "peer", "request")
+    __slots__ = ("is_told", "message", "packed", "peer", "request")
 
     seals: Seals
 
-    def __init__(self, inner: ErrorSink, packed: bytes, is_told: bool, seals: Seals) -> None:
+    def __init__(self, inner: ErrorSink, message: Message, packed: bytes, is_told: bool, seals: Seals) -> None:
         """Wrap the sink that leads to the gateway.
 
         Args:
             inner: The link to the gateway, or the local sink if this node is the gateway.
+            message: The handler that is called.
             packed: The client's packed identity.
             is_told: Whether the message is a tell, so that only the gateway waits for its completion.
             seals: This node's `Seals`.
         """
         self.inner = inner
         self.peer = inner.peer
+        self.message = message
         self.packed = packed
         self.caller = caller = seals.caller(packed)
         self.request: bytes | None = None
@@ -219,7 +221,7 @@ class SealedReplies(ClientSink):
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply."""
-        self.inner.refuse(number, self.seals.failure(error, self.caller, is_told=self.is_told))
+        self.inner.refuse(number, self.seals.failure(error, self.message, self.caller, is_told=self.is_told))
 
     def item(self, number: int, value: Any) -> None:
         """Send one item of a stream."""

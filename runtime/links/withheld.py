@@ -22,7 +22,7 @@ class WithheldTracebacks:
         self._logged: dict[object, tuple[float, int]] = {}
         """By class and place: when the exception was last logged, and how often it was left out since."""
 
-    def add(self, error: BaseException, caller: str, *, is_told: bool) -> None:
+    def add(self, error: BaseException, handler: str, caller: str, *, is_told: bool) -> None:
         """Log an error for a tell, of which nobody else hears, and a warning for an ask, whose caller may expect it."""
         frames = [
             (frame.f_code, line)
@@ -31,7 +31,7 @@ class WithheldTracebacks:
         ]
         if not frames or (isinstance(error, RingcastError) and not isinstance(error, RemoteError) and not is_told):
             return  # the text says it all
-        place, now = (type(error), frames[0], frames[-1], is_told), monotonic()
+        place, now = (type(error), handler, frames[0], frames[-1], is_told), monotonic()
         at, skipped = self._logged.get(place, (-PERIOD, 0))
         if place in self._logged and now - at < PERIOD:
             self._logged[place] = at, skipped + 1
@@ -39,7 +39,7 @@ class WithheldTracebacks:
         if len(self._logged) >= PLACES_MAX:
             self._logged.clear()
         self._logged[place] = now, 0
-        log = self._log.bind(handler=frames[0][0].co_qualname, caller=caller, skipped=skipped)
+        log = self._log.bind(handler=handler, caller=caller, skipped=skipped)
         if is_told:
             log.error("a client's tell failed", exc_info=error)
         else:

@@ -162,7 +162,7 @@ class Incoming:
             check_key(key)
         kind = self._kinds.named(class_name)
         message = kind.message(method) or named_message(class_name, method)
-        sink = SealedReplies(self._sink(link, origin, number), packed, is_told, self.seals)
+        sink = SealedReplies(self._sink(link, origin, number), message, packed, is_told, self.seals)
         if once is not None:
             sink.arguments = hashlib.sha256(sealed).digest()
         deadline = math.inf if ttl is None else monotonic() + ttl * 0.001

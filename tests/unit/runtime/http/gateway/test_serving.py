@@ -5,9 +5,11 @@ import json
 import logging
 import traceback
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 import uvicorn
+from pydantic import validate_call
 from starlette.exceptions import HTTPException
 from starlette.routing import Mount, Router
 from starlette.types import Receive, Scope, Send
@@ -30,6 +32,10 @@ def look_up(text: str) -> int:
 class Clerk(Actor, expose=True):
     async def find(self, text: str) -> int:
         return look_up(text)
+
+    @validate_call
+    async def count(self, number: int) -> int:
+        return number
 
     async def divide(self) -> float:
         return 1 / 0
@@ -79,6 +85,15 @@ async def test_what_is_withheld_from_a_client_is_logged_once(here: Place, caplog
     logged = {one.event: (one.why, one.times) for one in recent_warnings(here.node.id)}
     assert logged["a client's call failed"] == logged["a client's tell failed"] == ("Clerk.find: KeyError: 'x'", 1)
     assert [functions(one)[-1] for one in caplog.records] == ["look_up"]
+
+
+async def test_the_log_names_a_decorated_handler_and_not_its_wrapper(here: Place) -> None:
+    async with Client([here.node.address], cluster=here.node.cluster) as client:
+        count: Any = client.ref(Clerk, "a").count
+        assert await count("7") == 7
+        assert "valid integer" in str(await raised(count("seven")))
+    [why] = (one.why for one in recent_warnings(here.node.id) if one.event == "a client's call failed")
+    assert why.startswith("Clerk.count: ValidationError")
 
 
 async def test_a_handlers_http_exception_sets_the_status(place: Place) -> None:
