@@ -32,14 +32,14 @@ from ...actors.supervisor import Supervisor
 from ...actors.turn import set_turn
 from ..flow.in_flight import LIGHT, Weighed
 from ..flow.queue_delay import LONG, QueueDelay
-from ..flow.refusals import crowded_out, mailbox_full
+from ..flow.refusals import mailbox_full
 from ..flow.slices import TASK, Job, run_to_end
 from .context import ActivationContext
 from .envelope import Envelope, Sink, key_of
 from .handler_tasks import cancel_tasks
 from .lifespan import Lifespan
 from .mailbox import Mailbox, uncharge
-from .outcomes import cancelled_by_actor, classify_error, timed_out, where
+from .outcomes import cancelled_by_actor, classify_error, crowded_out, timed_out, where
 from .ownership import FENCED, NOT_ADMITTED, RESTARTABLE_REASONS
 from .runner import Runner, raising
 from .side_turns import SideTurn, SideTurns
@@ -111,10 +111,7 @@ class Cell(Mailbox):
 
     def __init__(self, host: Host, kind: Kind, key: Any) -> None:
         """Create an empty cell. The actor is instantiated before its first turn."""
-        self.host = host  # `Mailbox.__init__`, inlined: it is on the path of an actor's first message
-        self.kind = kind
-        self.key = key
-        self.queue = self.task = self.parked = self.deferred = self.debts = None
+        super().__init__(host, kind, key)
         self.actor: Actor | None = None
         self.epoch = 0
         self.number = 0
@@ -564,7 +561,7 @@ class Cell(Mailbox):
             uncharge(envelope)
             self.room()
             if (sink := envelope[3]) is not None:
-                sink.fail(envelope[4], crowded_out(self.name, envelope[0].name, self.host.node_id, len(queue)))
+                sink.fail(envelope[4], crowded_out(self, envelope[0], len(queue)))
             else:
                 self.host.dead_letter(self, envelope, "the actor is overloaded, and the message was about to expire")
 

@@ -80,12 +80,7 @@ async def _bounded(cell: Cell, running: Any, message: Message) -> Any:
     except TimeoutError:
         if not scope.expired():
             raise
-        raise CallTimeout(
-            f"{cell.name}.{message.name} ran for its limit of {limit} s and was cancelled; raise "
-            f"@handler(timeout=…) or split the work",
-            certainty=MAYBE_EXECUTED,
-            actor=cell.name,
-            method=message.name,
-            node=cell.host.node_id,
-            place=f"cancelled after running for {limit} s on node {cell.host.node_id}",
-        ) from None
+        advice = "raise @handler(timeout=…) or split the work"
+        what = f"{cell.name}.{message.name} ran for its limit of {limit} s and was cancelled; {advice}"
+        place = f"cancelled after running for {limit} s on node {cell.host.node_id}"
+        raise cell.error(CallTimeout, message, what, MAYBE_EXECUTED, place) from None

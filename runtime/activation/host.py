@@ -20,7 +20,16 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, ActorStopped, CallError, NodeStopped, RingcastError, StoreError, Unreachable
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    ActorStopped,
+    CallError,
+    NodeStopped,
+    RingcastError,
+    StoreError,
+    Unreachable,
+)
 
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef, display, is_spawned
@@ -199,15 +208,6 @@ class Host(Background):
         self.activations += 1
         return cell
 
-    def deliver(self, kind: Kind, key: Any, envelope: Envelope, once: str | None) -> None:
-        """Deliver a local call to an actor that this node owns."""
-        cell = kind.cells.get(key)
-        if cell is None:
-            cell = self.activate(kind, key)
-        admitted = self.admit(cell, envelope, once)
-        if admitted is not None:
-            cell.accept_local(admitted)
-
     def open_window(self, now: float) -> bool:
         """Open this loop iteration's window for inline turns; return False if it was already used.
 
@@ -316,14 +316,9 @@ class Host(Background):
         def refusal(envelope: Envelope) -> RingcastError:
             if isinstance(error, StoreError):
                 return error  # it already explains the problem with the actor's state
-            failure = ActorStopped(
-                f"{cell.name} could not be started: {type(error).__name__}: {error}; the log of its node has the "
-                f"traceback, and calls after a pause try again",
-                certainty=NOT_SENT,
-                actor=cell.name,
-                method=envelope[0].name,
-                node=self.node_id,
-            )
+            advice = "the log of its node has the traceback, and calls after a pause try again"
+            what = f"{cell.name} could not be started: {type(error).__name__}: {error}; {advice}"
+            failure = cell.error(ActorStopped, envelope[0], what)
             failure.__cause__ = error
             return failure
 
@@ -630,12 +625,8 @@ class Host(Background):
 
     def lost(self, cell: Cell, envelope: Envelope, why: str) -> CallError:
         """Return the error for a caller whose running turn was aborted."""
-        return Unreachable(
-            f"{cell.name}.{envelope[0].name} {why}; ask again if it may run twice",
-            actor=cell.name,
-            method=envelope[0].name,
-            node=self.node_id,
-        )
+        what = f"{cell.name}.{envelope[0].name} {why}; ask again if it may run twice"
+        return cell.error(Unreachable, envelope[0], what, MAYBE_EXECUTED)
 
     def log_of(self, cell: Cell) -> Any:
         """Return a logger bound to node, actor and trace."""

@@ -11,9 +11,9 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from ringcast.errors import RingcastError
+from ringcast.errors import NOT_SENT, CallError, Certainty, RingcastError
 
 from ...actors.messages import Message
 from ...actors.ref import display
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from .host import Host
     from .keyed_queue import Queue
     from .kinds import Kind
+
+E = TypeVar("E", bound=CallError)
 
 Parked = tuple[Envelope, asyncio.Future[None] | None]
 """A message, and for a tell that waits for room, the future that its sender awaits."""
@@ -59,6 +61,14 @@ class Mailbox:
     def name(self) -> str:
         """The actor's display name."""
         return display(self.kind.actor.name, self.key)
+
+    def error(
+        self, kind: type[E], message: Message, what: str, certainty: Certainty = NOT_SENT, place: str | None = None
+    ) -> E:
+        """Return an error about a message to this actor."""
+        return kind(
+            what, certainty=certainty, actor=self.name, method=message.name, node=self.host.node_id, place=place
+        )
 
     def start(self) -> None:
         """Start draining the mailbox. `Cell` implements this."""

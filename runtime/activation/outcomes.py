@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, ActorStopped, CallError, CallTimeout, Certainty, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, ActorStopped, CallError, CallTimeout, Certainty, MailboxFull, WrongArguments
 
 from ...actors.messages import Message
 from ...actors.methods import is_binding_error
@@ -19,13 +19,7 @@ if TYPE_CHECKING:
 def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseException:
     """Return `WrongArguments` if the error came from binding the handler's arguments, otherwise the error itself."""
     if isinstance(error, TypeError) and is_binding_error(message.function, error):
-        return WrongArguments(
-            f"{cell.name}: {error}",
-            certainty=NOT_SENT,
-            actor=cell.name,
-            method=message.name,
-            node=cell.host.node_id,
-        )
+        return cell.error(WrongArguments, message, f"{cell.name}: {error}")
     return error
 
 
@@ -40,15 +34,18 @@ def where(cell: Cell, what: str) -> str:
 
 def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) -> CallError:
     """Return the error for a call whose time ran out at `place`."""
-    return CallTimeout(
-        f"{cell.name}.{message.name} did not answer within its time limit; give it more with "
-        f"using(ref, timeout=…), or look at what the actor does",
-        certainty=certainty,
-        actor=cell.name,
-        method=message.name,
-        node=cell.host.node_id,
-        place=place,
+    advice = "give it more with using(ref, timeout=…), or look at what the actor does"
+    what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
+    return cell.error(CallTimeout, message, what, certainty, place)
+
+
+def crowded_out(cell: Cell, message: Message, waiting: int) -> CallError:
+    """Return the error for a message dropped from a mailbox where it would have timed out."""
+    what = (
+        f"{cell.name} is overloaded: {message.name} was taken out of its mailbox, with {waiting} more waiting there "
+        f"and little of its time limit left; send less, give it more time, or split the actor"
     )
+    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
 
 
 def cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
@@ -56,17 +53,11 @@ def cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
     if isinstance(sink := envelope[3], Delivery) and envelope[0].options.background:
         sink.reply(envelope[4], None)  # otherwise its sender would deliver it again
     elif sink is not None:
-        name, method = cell.name, envelope[0].name
-        what = f"{name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
-        sink.fail(envelope[4], CallError(what, actor=name, method=method, node=cell.host.node_id))
+        method = envelope[0].name
+        what = f"{cell.name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
+        sink.fail(envelope[4], cell.error(CallError, envelope[0], what, MAYBE_EXECUTED))
 
 
 def stopped(cell: Cell, envelope: Envelope) -> CallError:
     """Return the error for a call to an actor that has ended permanently."""
-    return ActorStopped(
-        f"{cell.name} has ended and takes no messages: spawn it again",
-        certainty=NOT_SENT,
-        actor=cell.name,
-        method=envelope[0].name,
-        node=cell.host.node_id,
-    )
+    return cell.error(ActorStopped, envelope[0], f"{cell.name} has ended and takes no messages: spawn it again")

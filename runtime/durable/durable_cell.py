@@ -392,13 +392,8 @@ class DurableCell(Cell):
             return await self._transact(super()._run_handler(envelope), envelope, key)
         arguments, value = self.store.codec.unpack(found)
         if arguments != sink.arguments:
-            raise WrongArguments(
-                f"{self.name}.{method}: this idempotency key was used with other arguments; take a new key",
-                certainty=NOT_SENT,
-                actor=self.name,
-                method=method,
-                node=self.host.node_id,
-            )
+            what = f"{self.name}.{method}: this idempotency key was used with other arguments; take a new key"
+            raise self.error(WrongArguments, envelope[0], what)
         return value
 
     async def _receive(self, delivery: Delivery, envelope: Envelope) -> None:

@@ -18,19 +18,6 @@ def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:
     )
 
 
-def crowded_out(actor: str, method: str, node: str, waiting: int) -> MailboxFull:
-    """Return the error for a message dropped from a mailbox where it would have timed out."""
-    return MailboxFull(
-        f"{actor} is overloaded: {method} was taken out of its mailbox, with {waiting} more waiting there "
-        f"and little of its time limit left; send less, give it more time, or split the actor",
-        certainty=NOT_SENT,
-        actor=actor,
-        method=method,
-        node=node,
-        place=f"refused at node {node}",
-    )
-
-
 def not_held_back(node_id: str, peer: str) -> MailboxFull:
     """Return the error for a peer that keeps sending after it was asked to hold back."""
     return MailboxFull(

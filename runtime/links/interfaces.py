@@ -100,20 +100,8 @@ class Incoming(Protocol):
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         ...
 
-    def pull(self, link: Link, number: int, count: int) -> None:
-        """Allow a stream to send `count` more items."""
-        ...
-
-    def lost(self, kind: Kind, message: Message, key: Any, reason: str) -> None:
-        """Record a dead letter for a tell that the peer dropped."""
-        ...
-
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
         """Return the sink for errors about an undecodable request, which may have been forwarded."""
-        ...
-
-    def link_lost(self, link: Link) -> None:
-        """Close the streams that a disconnected peer was reading."""
         ...
 
     def forget_old_cancels(self, link: Link, now: float) -> None:

@@ -167,7 +167,8 @@ class Link(Outbound):
         self.router.routes.link_down(self, why)
 
     def _end_peers_calls(self) -> None:
-        self.incoming.link_lost(self)
+        self.cancelled.clear()
+        self.incoming.host.close_streams(self)
 
     def _report_unconfirmed(self, why: str) -> None:
         """Record the tells that a closed connection may have lost as dead letters. A peer that says BYE reads on."""
@@ -454,7 +455,7 @@ class Link(Outbound):
                 elif call is not None and type(call) is Call:
                     self._streamed(call)
             case wire.PULL:
-                self.incoming.pull(self, frame[1], frame[2])
+                self.incoming.host.pull(self, frame[1], frame[2])
             case wire.CANCEL:
                 kind, message = self.messages[frame[2]]
                 self.incoming.cancel(self, kind, message, frame[1], frame[3], frame[4])
@@ -464,7 +465,7 @@ class Link(Outbound):
                 self.router.routes.moved(frame[1], frame[2], frame[3])
             case wire.LOST:
                 kind, message = self.messages[frame[1]]
-                self.incoming.lost(kind, message, frame[2], frame[3])
+                self.router.host.dead.add(display(kind.name, frame[2]), message.name, frame[3])
             case wire.SYSTEM:
                 if type(frame[1]) is not int or type(frame[2]) is not str:
                     raise CodecError("a node call with an invalid number or verb")

@@ -110,8 +110,7 @@ class Incoming:
         if link is not None:
             chain = link.weigh(chain)
         envelope: Envelope = (message, args, kwargs or None, sink, number, deadline, chain, trace)
-        if link is None or not (link.cancelled and self.drop_if_cancelled(link, key, envelope)):
-            self._place(link, kind, key, envelope, version, hops, once)
+        self._place(link, kind, key, envelope, version, hops, once)
 
     def _check(self, number: Any, ttl: Any, trace: Any, origin: Any, hops: Any, once: Any) -> None:
         """Validate a message's header fields now, so that they cannot cause failures later.
@@ -170,8 +169,7 @@ class Incoming:
             deadline = StreamDeadline(ttl * 0.001)
         chain = () if link is None else link.weigh(())
         envelope: Envelope = (message, sealed, None, sink, number, deadline, chain, trace)
-        if not self.drop_if_cancelled(link, key, envelope):
-            self._place(link, kind, key, envelope, version, hops, once)
+        self._place(link, kind, key, envelope, version, hops, once)
 
     def _unseal(self, envelope: Envelope, key: Any) -> Envelope:
         """Check a client's call, and return it with its arguments decoded.
@@ -201,6 +199,8 @@ class Incoming:
         self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, version: int, hops: int, once: str | None
     ) -> None:
         """Deliver or forward a message, first locating a spawned actor that is not on this node."""
+        if link is not None and link.cancelled and self.drop_if_cancelled(link, key, envelope):
+            return
         if key not in kind.cells and is_spawned(key):
             self._routes.locator.seek(link, kind, key, envelope, hops, once)
             return
@@ -208,8 +208,7 @@ class Incoming:
 
     def _place_early(self, early: EarlyMessage) -> None:
         link, kind, key, envelope, hops, once, _ = early
-        if not self.drop_if_cancelled(link, key, envelope):
-            self.place(link, kind, key, envelope, hops, once, HAS_WAITED)
+        self._place(link, kind, key, envelope, HAS_WAITED, hops, once)
 
     def place(
         self,
@@ -300,10 +299,6 @@ class Incoming:
             node=self.node_id,
         )
 
-    def lost(self, kind: Kind, message: Message, key: Any, reason: str) -> None:
-        """Record a dead letter for a tell that the peer dropped."""
-        self.host.dead.add(display(kind.name, key), message.name, reason)
-
     def place_again(self, parcel: Parcel) -> None:
         """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
         assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
@@ -316,7 +311,7 @@ class Incoming:
         name = display(parcel.kind.name, parcel.key)
         parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=message.name))
 
-    # ---- cancels and streams -------------------------------------------------------------------------
+    # ---- cancels -------------------------------------------------------------------------------------
 
     def cancel(self, link: Link, kind: Kind, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
@@ -353,15 +348,6 @@ class Incoming:
             if until > now:
                 return
             del link.cancelled[oldest]
-
-    def pull(self, link: Link, number: int, count: int) -> None:
-        """Allow a stream to send `count` more items."""
-        self.host.pull(link, number, count)
-
-    def link_lost(self, link: Link) -> None:
-        """Close the streams that a disconnected peer was reading."""
-        link.cancelled.clear()
-        self.host.close_streams(link)
 
     # ---- node to node --------------------------------------------------------------------------------
 

@@ -395,14 +395,7 @@ class Routes:
             ):
                 refused += 1
                 continue
-            if link is None or call is None or parcel.repeats or parcel.is_large or not link.reads_record_lists:
-                self._send_on_credit(route, parcel)
-                continue
-            parcel.is_sent = True  # `_send_one` for a small ask, written out
-            call.link = link
-            call.parcel = parcel
-            route.credit -= 1
-            link.send(parcel.message, parcel.frame)
+            self._send_on_credit(route, parcel)
 
     def _flush_nested(self, route: Route, latest: Parcel | None) -> None:
         """Send the queued messages of running turns, which are exempt from link backpressure."""
