@@ -514,7 +514,7 @@ class Cell(Mailbox):
                 place = where(self, "waiting for room in the mailbox")
                 sink.fail(number, mailbox_full(self.name, parked[0][0].name, self.host.node_id, place))
             return True
-        if self.queue and (envelope := self.host.queues.withdraw(self, (sink, number))) is not None:
+        if (envelope := self.withdraw((sink, number))) is not None:
             uncharge(envelope)
             self.room()
             if expired:
@@ -724,7 +724,7 @@ class Cell(Mailbox):
         may_have_notices = side.blocking > 0 and self.kind.actor.cls.on_terminated is not Actor.on_terminated
         while True:
             await side.unblocked(is_timed=may_have_notices)
-            if not side.blocking or (self.queue and self.host.queues.promote(self.queue, "on_terminated")):
+            if not side.blocking or self.promote("on_terminated"):
                 return self.retiring is None
             may_have_notices = False
 
@@ -752,7 +752,7 @@ class Cell(Mailbox):
         return (
             self.current is envelope
             or (self.side is not None and self.side.holds(envelope))
-            or (self.queue is not None and self.host.queues.holds(self.queue, key_of(envelope)))
+            or self.is_queued(key_of(envelope))
         )
 
     # ---- stopping ----------------------------------------------------------------------------

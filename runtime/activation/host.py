@@ -52,7 +52,6 @@ from .lingering import Lingering, side_work
 from .mailbox import Mailbox
 from .outcomes import stopped
 from .ownership import FENCED, Ownership
-from .queue_search import QueueSearch
 from .runner import Runners
 from .streams import Outflow
 
@@ -99,7 +98,6 @@ class Host(Background):
         self.runners = Runners()
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
-        self.queues = QueueSearch()
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
         self._window_open = False

@@ -1,6 +1,6 @@
 """A mailbox queue from which any message can be removed in constant time.
 
-It is several times slower than a deque at both ends, so it replaces only a very long one; see `QueueSearch.withdraw`.
+It is several times slower than a deque at both ends, so it replaces only a long one that is searched; see `Mailbox`.
 """
 
 from __future__ import annotations

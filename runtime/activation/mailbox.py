@@ -11,6 +11,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ringcast.errors import NOT_SENT, CallError, Certainty, RingcastError
@@ -19,13 +20,16 @@ from ...actors.messages import Message
 from ...actors.ref import display
 from ..flow.in_flight import GRANT_EVERY, Weighed
 from .envelope import Envelope, key_of
+from .keyed_queue import KeyedQueue, Queue
 
 if TYPE_CHECKING:
     from .host import Host
-    from .keyed_queue import Queue
     from .kinds import Kind
 
 E = TypeVar("E", bound=CallError)
+
+SCANNED = 32
+"""The messages at the head of a queue that a search compares one by one. Calls mostly expire in order."""
 
 Parked = tuple[Envelope, asyncio.Future[None] | None]
 """A message, and for a tell that waits for room, the future that its sender awaits."""
@@ -178,6 +182,40 @@ class Mailbox:
     def waiting(self) -> int:
         """The number of messages that are queued or wait for room."""
         return len(self.queue or ()) + len(self.parked or ())
+
+    def is_queued(self, key: object) -> bool:
+        """Return whether the message with this `key_of` is queued."""
+        queue = self._searchable(key)
+        return queue.has(key) if isinstance(queue, KeyedQueue) else key in map(key_of, queue or ())
+
+    def withdraw(self, key: object) -> Envelope | None:
+        """Remove and return the message with this `key_of`, if it is queued."""
+        queue = self._searchable(key)
+        if not isinstance(queue, deque):
+            return None if queue is None else queue.take(key)
+        for position, envelope in enumerate(queue):
+            if key_of(envelope) == key:
+                del queue[position]
+                return envelope
+        return None
+
+    def _searchable(self, key: object) -> Queue | None:
+        """Return the queue. If a search would go beyond its head, it becomes a `KeyedQueue` until it is empty."""
+        queue = self.queue
+        if isinstance(queue, deque) and len(queue) > SCANNED and key not in map(key_of, islice(queue, SCANNED)):
+            self.queue = KeyedQueue(queue)
+            queue.clear()  # a running drain finds its deque empty, and starts again
+        return self.queue
+
+    def promote(self, method: str) -> bool:
+        """Move the calls of one method to the head of the queue, in order; return whether there are any."""
+        queue = self.queue
+        if not queue or all(envelope[0].name != method for envelope in queue):
+            return False
+        ordered = sorted(queue, key=lambda envelope: envelope[0].name != method)
+        queue.clear()
+        queue.extend(ordered)
+        return True
 
     def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
         """Fail the waiting messages, or the first `limit`, with `make`'s error. Queued tells become dead letters."""

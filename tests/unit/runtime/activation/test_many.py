@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from ringcast import Actor, ActorStopped, CallError, MailboxFull, Node, Seeds, handler, props, submit, tell, using
-from ringcast.runtime.activation import idempotency, queue_search
+from ringcast.runtime.activation import idempotency, mailbox
 from ringcast.runtime.activation.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
 from ringcast.runtime.activation.keyed_queue import KeyedQueue
@@ -183,7 +183,7 @@ async def test_calls_to_local_actors_leave_no_routes(here: Place) -> None:
 
 
 async def test_a_long_mailbox_keeps_its_order_after_cancellation(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_search, "LONG", 10)
+    monkeypatch.setattr(mailbox, "SCANNED", 8)
     ref = place.node.ref(Item, 0)
     blocked = submit(ref.block)
     await gates.entered("gate")

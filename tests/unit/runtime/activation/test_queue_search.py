@@ -1,33 +1,38 @@
-"""A search through the index finds what a scan finds, whatever happens to the queue between searches."""
+"""A search of a mailbox finds what a scan finds, whatever happens to the queue between searches."""
 
 from __future__ import annotations
 
 import random
 from collections import deque
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
 from ringcast.runtime.activation.envelope import Envelope, key_of
 from ringcast.runtime.activation.keyed_queue import KeyedQueue
-from ringcast.runtime.activation.queue_search import QueueSearch
+from ringcast.runtime.activation.mailbox import Mailbox
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_searches_agree_with_a_scan(seed: int) -> None:
-    rng, search, queue, sent = random.Random(seed), QueueSearch(), deque[Envelope](), list[Envelope]()
+def test_searches_agree_with_a_scan(seed: int) -> None:
+    nothing: Any = None
+    rng, mailbox, model, sent = random.Random(seed), Mailbox(nothing, nothing, 1), list[Envelope](), list[Envelope]()
     for _ in range(600):
+        queue = mailbox.queue = mailbox.queue or deque[Envelope]()
         for _ in range(rng.choice([0, 1, 6]) if queue else 40):
             sent.append(cast("Envelope", (None, (), None, rng.choice(["a", "b", None]), len(sent), 0.0, (), None)))
             queue.append(sent[-1])
+            model.append(sent[-1])
         if rng.random() < 0.05:
-            del queue[rng.randrange(len(queue))]
+            queue.remove(model.pop(rng.randrange(len(model))))
         for _ in range(min(len(queue), 100 if rng.random() < 0.01 else rng.randrange(3))):
-            queue.popleft()
+            assert queue.popleft() is model.pop(0)
         wanted = rng.choice(sent[-80:])
-        expected, rest = wanted if wanted in queue else None, [one for one in queue if one is not wanted]
-        assert search.take(queue, key_of(wanted)) is expected
-        assert list(queue) == rest
+        expected, model = wanted if wanted in model else None, [one for one in model if one is not wanted]
+        if rng.random() < 0.5:
+            assert mailbox.is_queued(key_of(wanted)) == (expected is not None)
+        assert mailbox.withdraw(key_of(wanted)) is expected
+        assert list(mailbox.queue) == model
 
 
 def test_a_keyed_queue_agrees_with_a_list_also_when_keys_repeat() -> None:
