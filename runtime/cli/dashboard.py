@@ -11,7 +11,7 @@ import click
 from ringcast.errors import ConfigError
 
 from ...discovery.address import is_loopback
-from .options import QueryOptions, checked_address, query_options, run
+from .options import QueryOptions, checked_address, query_options, raised_as, run
 from .up import HTTP_TOKEN, on_stop
 
 
@@ -34,10 +34,8 @@ def dashboard(options: QueryOptions, address: str, http_token: str | None, opens
     Prints the page's address, and serves it until Ctrl-C. The nodes need no --http, and the browser need not reach
     them. Needs `pip install 'ringcast[http]'`.
     """
-    try:
+    with raised_as(click.UsageError, ConfigError):
         run(_serve(options, address, http_token, opens))
-    except ConfigError as error:
-        raise click.UsageError(str(error)) from None
 
 
 async def _serve(options: QueryOptions, address: str, token_file: str | None, opens: bool) -> None:

@@ -28,7 +28,7 @@ from ..node.config_variable import config_from_environment
 from ..node.http_port import vitals_of
 from ..node.node import Node
 from ..run import run
-from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates, checked_address, print_json
+from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates, checked_address, print_json, raised_as
 from .up import _end_of, import_modules, imported, on_stop
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ def gateway(
     The actors run on other nodes, such as those of `ringcast up MODULE`. The page /docs lists the routes. On SIGTERM or
     Ctrl-C, calls in progress finish first.
     """
-    try:
+    with raised_as(click.UsageError, ConfigError):
         set_up_logs(whole_process=True)
         host, port = parse_address(http)
         if authenticate is None and not is_loopback(host):
@@ -119,14 +119,10 @@ def gateway(
         from ..http.gateway.standalone import GatewayServer
 
         server = GatewayServer(app, _scraper(app.backend, caller), read_token(http_token), f"/{root_path.strip('/')}")
-    except ConfigError as error:
-        raise click.UsageError(str(error)) from None
-    try:
+    with raised_as(click.ClickException, RingcastError):
         advertised = caller._options.advertise if isinstance(caller, Node) else None
         with listen(reachable_host(host, advertised), port) as listener:
             run(_serve(server, caller, listener, as_json))
-    except RingcastError as error:
-        raise click.ClickException(str(error)) from None
 
 
 def _caller(options: dict[str, Any]) -> Node | Client:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -51,11 +52,9 @@ class QueryOptions:
         Raises:
             UsageError: If the secret or a certificate is unusable.
         """
-        try:
+        with raised_as(click.UsageError, ConfigError):
             set_up_logs()
             return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique)
-        except ConfigError as error:
-            raise click.UsageError(str(error)) from None
 
     def inquiry(self) -> Inquiry:
         """Return an `Inquiry` for the selected cluster."""
@@ -121,6 +120,15 @@ def certificates(ca: str | None, cert: str | None, key: str | None) -> Certifica
     return None
 
 
+@contextlib.contextmanager
+def raised_as(shown: type[click.ClickException], *errors: type[Exception]) -> Generator[None]:
+    """Turn these errors into one that click prints without a traceback. A `UsageError` exits with 2, others with 1."""
+    try:
+        yield
+    except errors as error:
+        raise shown(str(error)) from None
+
+
 def run(inquiry: Coroutine[Any, Any, R]) -> R:
     """Run a cluster query on a new event loop and return its result.
 
@@ -142,11 +150,9 @@ def checked_address(
     context: click.Context, option: click.Parameter, value: str | tuple[str, ...] | None
 ) -> str | tuple[str, ...] | None:
     """Validate one or several ``HOST:PORT`` values (a click callback)."""
-    try:
+    with raised_as(click.BadParameter, ValueError):
         for address in (value,) if isinstance(value, str) else value or ():
             split_address(address)
-    except ValueError as error:
-        raise click.BadParameter(str(error), context, option) from None
     return value
 
 

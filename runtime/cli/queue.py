@@ -13,7 +13,7 @@ from ...actors.shared import checked_name
 from ...security.audit import operator
 from ..reports.wording import counted
 from .inquiry import Answer, NoAnswerError, unanswered
-from .options import QueryOptions, print_json, query_options, run
+from .options import QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line, print_unanswered, show
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -31,10 +31,8 @@ def queue() -> None:
 
 
 def _checked_name(context: click.Context, option: click.Parameter, name: str) -> str:
-    try:
+    with raised_as(click.BadParameter, ValueError):
         return checked_name("queue", name)
-    except ValueError as error:
-        raise click.BadParameter(str(error), context, option) from None
 
 
 def _one_queue(command: F) -> F:

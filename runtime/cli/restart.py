@@ -12,7 +12,7 @@ from ..reports.errors import RefusedError
 from ..reports.names import parse_actor
 from ..reports.why import explain
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import Number, QueryOptions, print_json, query_options, run
+from .options import Number, QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line
 
 
@@ -30,10 +30,8 @@ def restart(options: QueryOptions, words: tuple[str, ...], force: bool, wait: fl
     Exits with code 1 if the actor does not exist, or is not up again in time. An inactive keyed actor is left alone.
     """
     name = " ".join(words)
-    try:
+    with raised_as(click.UsageError, ValueError):
         parse_actor(name)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
     found, sentence = run(_restart(options.inquiry(), name, force, monotonic() + wait))
     is_bad = not found["restarted"] and found["state"] != "inactive"
     if options.as_json:

@@ -10,7 +10,6 @@ import re
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -31,7 +30,7 @@ from ..logs.printable import on_lines
 from ..logs.setup import set_up_logs
 from .environment import original_environment
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import AS_JSON, CLUSTER, SECRET, QueryOptions, print_json, query_options, run
+from .options import AS_JSON, CLUSTER, SECRET, QueryOptions, print_json, query_options, raised_as, run
 from .rotation import Behind, Step, behind, changed, newest, next_step, replace_secret
 from .tables import print_line, show
 
@@ -48,19 +47,8 @@ def _duration(context: click.Context, option: click.Parameter, value: str) -> fl
     match = re.fullmatch(r"(\d{1,9})([smhd])", value)
     seconds = float(match[1]) * _UNITS[match[2]] if match else 0.0
     if not 0 < seconds <= _TTL_MAX:
-        raise click.BadParameter(
-            f"{value!r} is not a duration such as 30m, 24h or 7d, at most ten years", context, option
-        )
+        raise click.BadParameter(f"{value!r} is not a duration such as 30m, 24h or 7d, at most ten years")
     return seconds
-
-
-@contextmanager
-def _as_click_errors() -> Iterator[None]:
-    """Turn file and configuration errors into a message and exit code 1."""
-    try:
-        yield
-    except (ConfigError, OSError) as error:
-        raise click.ClickException(str(error)) from None
 
 
 def _file(given: str | None) -> Path:
@@ -94,7 +82,7 @@ def new(file: str | None) -> None:
         click.echo(key.line())
         return
     path = Path(file).expanduser()
-    with _as_click_errors():
+    with raised_as(click.ClickException, ConfigError, OSError):
         if not create_private(path, Secret((key,)).render()):
             raise ConfigError(f"{path} already exists; `ringcast secret rotate {path}` changes its key")
     print_line(
@@ -111,7 +99,7 @@ def show_(file: str | None, as_json: bool) -> None:
     The keys themselves are never printed. FILE defaults to the file that a node would read: RINGCAST_SECRET_FILE, or
     the current user's local secret.
     """
-    with _as_click_errors():
+    with raised_as(click.ClickException, ConfigError, OSError):
         path = _file(file)
         data = read_private(path, "the file")
         if is_credential(data):
@@ -185,7 +173,7 @@ def issue_(
 
     A credential lets its holder connect to the cluster without having the cluster secret.
     """
-    with _as_click_errors():
+    with raised_as(click.ClickException, ConfigError, OSError):
         source, target = _file(secret), Path(out).expanduser()
         data = read_private(source, "the cluster secret")
         if is_credential(data):
@@ -237,7 +225,7 @@ def rotate(options: QueryOptions, file: str | None, all_steps: bool, wait: float
     Promote and drop are refused until every live node responds and has applied the previous step.
     """
     set_up_logs()
-    with _as_click_errors():
+    with raised_as(click.ClickException, ConfigError, OSError):
         rotation = _Rotation(options, _file(file or options.secret))
         if not all_steps:
             lagging = [] if next_step(rotation.secret) is Step.ADD else run(rotation.behind())

@@ -40,7 +40,7 @@ from ..logs.setup import set_up_logs
 from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
 from ..run import run
-from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
+from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates, raised_as
 from .systemd import Systemd
 from .workers import READY, Workers
 
@@ -186,18 +186,16 @@ class Up:
 
 
 def _listen(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
-    try:
-        if value is not None:
+    if value is not None:
+        with raised_as(click.BadParameter, ConfigError):
             ListenOn.parse(value)
-    except ConfigError as error:
-        raise click.BadParameter(str(error), context, option) from None
     return value
 
 
 def _labels(context: click.Context, option: click.Parameter, value: tuple[str, ...]) -> tuple[str, ...]:
     for label in value:
         if label.find("=") < 1:
-            raise click.BadParameter(f"{label!r} is not of the form name=value", context, option)
+            raise click.BadParameter(f"{label!r} is not of the form name=value")
     return value
 
 
@@ -212,9 +210,7 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     try:
         return None if value is None else join_address(*split_address(value))
     except ValueError:
-        raise click.BadParameter(
-            f"{shown_address(value or '')!r} is not of the form name:port", context, option
-        ) from None
+        raise click.BadParameter(f"{shown_address(value or '')!r} is not of the form name:port") from None
 
 
 @click.command()
@@ -300,7 +296,7 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
     settings = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
     if settings.alone and (settings.seeds or settings.dns):
         raise click.UsageError("--alone disables discovery and cannot be combined with --seed or --dns")
-    try:
+    with raised_as(click.UsageError, ConfigError):
         set_up_logs(whole_process=True)
         if workers is not None:
             sys.exit(_supervise(settings, workers))
@@ -308,12 +304,8 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
         node = _node(settings)
         import_modules(settings.modules)
         supervisors = [_import_supervisor(given) for given in settings.supervise]
-    except ConfigError as error:
-        raise click.UsageError(str(error)) from None
-    try:
+    with raised_as(click.ClickException, RingcastError):
         stop_requested = run(serve(node, settings, stdin, supervisors))
-    except RingcastError as error:
-        raise click.ClickException(str(error)) from None
     if not stop_requested:
         raise click.ClickException("the node has stopped by itself; the log says why")
 

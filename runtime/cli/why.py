@@ -8,7 +8,7 @@ import click
 
 from ..reports.names import parse_actor
 from ..reports.why import explain
-from .options import QueryOptions, print_json, query_options, run
+from .options import QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_sentence, show_labelled
 
 
@@ -24,10 +24,8 @@ def why(options: QueryOptions, words: tuple[str, ...]) -> None:
     Exits with code 1 if the actor does not exist or has no node, or if a node on the way does not respond.
     """
     name = " ".join(words)
-    try:
+    with raised_as(click.UsageError, ValueError):
         parse_actor(name)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
     found = run(explain(options.inquiry(), name))
     is_bad = bool(found["silent"]) or found["state"] in ("unknown", "absent", "nowhere")
     if options.as_json:
