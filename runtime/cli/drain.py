@@ -10,7 +10,7 @@ import click
 
 from ...security.audit import operator
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import QueryOptions, print_json, query_options, run
+from .options import QueryOptions, print_json, query_options, run, wait_option
 from .tables import print_line
 
 POLL = 0.1
@@ -20,13 +20,7 @@ POLL = 0.1
 @click.command()
 @query_options
 @click.argument("wanted", metavar="NODE")
-@click.option(
-    "--wait",
-    type=click.FloatRange(min=0),
-    default=60.0,
-    show_default=True,
-    help="Seconds to wait for the node to leave; 0 returns immediately.",
-)
+@wait_option("Seconds to wait for the node to leave; 0 returns immediately.")
 def drain(options: QueryOptions, wanted: str, wait: float) -> None:
     """Make a node hand over its actors and leave the cluster.
 

@@ -15,9 +15,7 @@ import click
 from ringcast.errors import ConfigError, RingcastError
 
 from ...actors.actor import Actor, actor_type
-from ...discovery.address import is_loopback, join_address, split_address
-from ...discovery.sources.dns import Dns
-from ...discovery.sources.source import Seeds, Source
+from ...discovery.address import is_loopback, join_address
 from ..clients.client import Client
 from ..http.gateway.hooks import LOOPBACK_ONLY, MAX_BODY
 from ..http.ports import listen, reachable_host
@@ -28,7 +26,20 @@ from ..node.config_variable import config_from_environment
 from ..node.http_port import vitals_of
 from ..node.node import Node
 from ..run import run
-from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, certificates, checked_address, print_json, raised_as
+from .options import (
+    CONFIG,
+    SECRET,
+    TLS_CA,
+    TLS_CERT,
+    TLS_KEY,
+    certificates,
+    checked_address,
+    cluster_option,
+    http_token_option,
+    named_sources,
+    print_json,
+    raised_as,
+)
 from .up import _end_of, import_modules, imported, on_stop
 
 if TYPE_CHECKING:
@@ -52,13 +63,7 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
 )
 @click.option("--max-body", type=click.IntRange(min=1), default=MAX_BODY, show_default=True, help="Bytes per request.")
 @click.option("--root-path", metavar="/PREFIX", default="", help="The path under which a proxy serves the gateway.")
-@click.option(
-    "--http-token",
-    metavar="FILE",
-    envvar="RINGCAST_HTTP_TOKEN_FILE",
-    show_envvar=True,
-    help="File with the bearer token for /metrics. Without one, only the loopback may read them.",
-)
+@http_token_option("File with the bearer token for /metrics. Without one, only the loopback may read them.")
 @click.option("--credential", metavar="FILE", help="Connect as a client with this credential, instead of joining.")
 @click.option(
     "--seed",
@@ -70,7 +75,7 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
     help="Reach the cluster through this node. May be repeated.",
 )
 @click.option("--dns", metavar="NAME:PORT", callback=checked_address, help="Reach it through this DNS name.")
-@click.option("--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, help="Name of the cluster.")
+@cluster_option("Name of the cluster.", default=None)
 @click.option("--listen", metavar="HOST:PORT", help="The member's own address, as for `ringcast up`.")
 @click.option("--advertise", metavar="HOST:PORT", help="Address at which other nodes reach this member.")
 @CONFIG
@@ -126,9 +131,7 @@ def gateway(
 
 
 def _caller(options: dict[str, Any]) -> Node | Client:
-    sources: list[Source] = [Seeds(options["seeds"])] if options["seeds"] else []
-    if options["dns"] is not None:
-        sources.append(Dns(*split_address(options["dns"])))
+    sources = named_sources(options["seeds"], options["dns"])
     if options["credential"] is not None:
         if not sources:
             raise ConfigError("--credential needs the address of a node: give --seed HOST:PORT or --dns NAME:PORT")

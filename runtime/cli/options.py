@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 import math
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -15,6 +15,8 @@ import click
 from ringcast.errors import ConfigError
 
 from ...discovery.address import split_address
+from ...discovery.sources.dns import Dns
+from ...discovery.sources.source import Seeds, Source
 from ...security.material import Certificates
 from ...security.trust import Trust
 from ..logs.printable import as_json, on_lines
@@ -129,6 +131,12 @@ def raised_as(shown: type[click.ClickException], *errors: type[Exception]) -> Ge
         raise shown(str(error)) from None
 
 
+def named_sources(seeds: Sequence[str], dns: str | None) -> list[Source]:
+    """Return the sources of discovery that ``--seed`` and ``--dns`` name."""
+    sources: list[Source] = [Seeds(seeds)] if seeds else []
+    return sources if dns is None else [*sources, Dns(*split_address(dns))]
+
+
 def run(inquiry: Coroutine[Any, Any, R]) -> R:
     """Run a cluster query on a new event loop and return its result.
 
@@ -161,20 +169,30 @@ def _tls(name: str, what: str) -> Option:
     return click.option(f"--tls-{name}", metavar="FILE", envvar=variable, show_envvar=True, help=what)
 
 
+def cluster_option(what: str, default: str | None = "default") -> Option:
+    """Return ``--cluster`` with this help text."""
+    return click.option(
+        "--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, default=default, show_default=True, help=what
+    )
+
+
+def http_token_option(what: str) -> Option:
+    """Return ``--http-token`` with this help text."""
+    return click.option("--http-token", metavar="FILE", envvar="RINGCAST_HTTP_TOKEN_FILE", show_envvar=True, help=what)
+
+
+def wait_option(what: str) -> Option:
+    """Return ``--wait`` with this help text."""
+    return click.option("--wait", type=click.FloatRange(min=0), default=60.0, show_default=True, help=what)
+
+
 NODE: Option = click.option(
     "--node",
     metavar="HOST:PORT",
     callback=checked_address,
     help="Connect through this node.  [default: discover a node on this machine]",
 )
-CLUSTER: Option = click.option(
-    "--cluster",
-    envvar="RINGCAST_CLUSTER",
-    show_envvar=True,
-    default="default",
-    show_default=True,
-    help="Name of the cluster.",
-)
+CLUSTER = cluster_option("Name of the cluster.")
 SECRET: Option = click.option(
     "--secret",
     metavar="FILE",

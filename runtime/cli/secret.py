@@ -30,7 +30,7 @@ from ..logs.printable import on_lines
 from ..logs.setup import set_up_logs
 from .environment import original_environment
 from .inquiry import Answer, Inquiry, NoAnswerError
-from .options import AS_JSON, CLUSTER, SECRET, QueryOptions, print_json, query_options, raised_as, run
+from .options import AS_JSON, CLUSTER, SECRET, QueryOptions, print_json, query_options, raised_as, run, wait_option
 from .rotation import Behind, Step, behind, changed, newest, next_step, replace_secret
 from .tables import print_line, show
 
@@ -208,13 +208,7 @@ def _renewed(target: Path, role: Role, name: str, cluster: str) -> Credential | 
 @secret.command()
 @click.argument("file", required=False)
 @click.option("--all", "all_steps", is_flag=True, help="Run all remaining steps. All nodes must read this same file.")
-@click.option(
-    "--wait",
-    type=click.FloatRange(min=0),
-    default=60.0,
-    show_default=True,
-    help="With --all: seconds to wait for all nodes to apply each step.",
-)
+@wait_option("With --all: seconds to wait for all nodes to apply each step.")
 @query_options
 def rotate(options: QueryOptions, file: str | None, all_steps: bool, wait: float) -> None:
     """Replace the cluster's key without downtime.

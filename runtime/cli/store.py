@@ -21,7 +21,7 @@ from ..node.options import store_option
 from ..stores.address import redis_url
 from ..stores.backup_file import BackupSource, BackupTarget
 from ..stores.transfer import Source, Tally, Target, refusal, transfer
-from .options import AS_JSON, Option, print_json
+from .options import AS_JSON, Option, cluster_option, print_json
 from .tables import print_line
 
 if TYPE_CHECKING:
@@ -45,14 +45,7 @@ _STORE: Option = click.option(
     show_envvar=True,
     help="Address of the store.  [default: the cluster's default SQLite file]",
 )
-_CLUSTER: Option = click.option(
-    "--cluster",
-    envvar="RINGCAST_CLUSTER",
-    show_envvar=True,
-    default="default",
-    show_default=True,
-    help="Name of the cluster whose default store is meant.",
-)
+_CLUSTER = cluster_option("Name of the cluster whose default store is meant.")
 
 
 @click.group()

@@ -31,8 +31,6 @@ from ringcast.errors import ConfigError, RingcastError
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
 from ...discovery.address import ListenOn, join_address, split_address
-from ...discovery.sources.dns import Dns
-from ...discovery.sources.source import Seeds, Source
 from ...security.redaction import shown_address
 from ...security.secret import take_secret
 from ...security.secret_passing import secret_file
@@ -40,20 +38,26 @@ from ..logs.setup import set_up_logs
 from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
 from ..run import run
-from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates, raised_as
+from .options import (
+    CONFIG,
+    SECRET,
+    TLS_CA,
+    TLS_CERT,
+    TLS_KEY,
+    certificates,
+    cluster_option,
+    http_token_option,
+    named_sources,
+    raised_as,
+)
 from .systemd import Systemd
 from .workers import READY, Workers
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
 
-HTTP_TOKEN: Option = click.option(
-    "--http-token",
-    metavar="FILE",
-    envvar="RINGCAST_HTTP_TOKEN_FILE",
-    show_envvar=True,
-    help="File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one.",
+HTTP_TOKEN = http_token_option(
+    "File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one."
 )
-
 NamedSupervisor = tuple[type[Supervisor], str | None]
 
 
@@ -87,11 +91,12 @@ class Up:
             ConfigError: If an option is invalid.
         """
         pairs = [label.partition("=") for label in self.labels]
+        sources = named_sources(self.seeds, self.dns)
         return Node(
             cluster=self.cluster,
             listen=self.listen,
             advertise=self.advertise,
-            discovery=self._discovery(),
+            discovery=sources if sources or self.alone else None,
             secret=self.secret,
             tls=certificates(self.tls_ca, self.tls_cert, self.tls_key),
             labels={name: value for name, _, value in pairs} if pairs else None,
@@ -151,15 +156,6 @@ class Up:
             "--config": bool(self.config) and node._config != config_from_environment(*self.config),
         }
         return [name for name, is_overruled in differs.items() if is_overruled]
-
-    def _discovery(self) -> list[Source] | None:
-        sources: list[Source] = []
-        if self.seeds:
-            sources.append(Seeds(self.seeds))
-        if self.dns is not None:
-            name, _, port = self.dns.rpartition(":")
-            sources.append(Dns(name, int(port)))
-        return sources if sources or self.alone else None
 
     def arguments(self) -> list[str]:
         """Return command-line arguments that reproduce these options."""
@@ -223,12 +219,7 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     "code leaves open.",
 )
 @CONFIG
-@click.option(
-    "--cluster",
-    envvar="RINGCAST_CLUSTER",
-    show_envvar=True,
-    help="Name of the cluster to join or form.  [default: default]",
-)
+@cluster_option("Name of the cluster to join or form.  [default: default]", default=None)
 @click.option(
     "--listen",
     metavar="HOST:PORT",
