@@ -9,8 +9,7 @@ import click
 
 from ..reports.listing import SORTS, STATES, matches
 from ..reports.reports import MAX_LISTED
-from .drain import find_member
-from .inquiry import Answer, Inquiry, NoAnswerError, unanswered
+from .inquiry import Answer, Inquiry, NoAnswerError, answered, unanswered
 from .options import QueryOptions, checked_address, cluster_options, print_json, run
 from .tables import print_line, print_unanswered, show, state_cell
 
@@ -69,19 +68,18 @@ def actors(
     Also lists actors that are waiting for a node to run on. Exits with code 1 if a member does not respond.
     """
     inquiry = Inquiry(options.trust(), next((node for node in nodes[::-1] if ":" in node), None), options.timeout)
-    only = [run(find_member(inquiry, node))["id"] for node in nodes if ":" not in node]
+    only = [run(inquiry.member(node))["id"] for node in nodes if ":" not in node]
     request: Answer = {"class": wanted, "limit": 0 if count else limit}
     if state or waiting or sort or count:
         request |= {"state": state, "waiting": waiting, "sort": sort, "count": True}
     replies = run(_ask(inquiry, only, request))
     total, listed, classes, silent = 0, list[Answer](), Counter[str](), unanswered(replies)
-    for member, answer in replies:
-        if not isinstance(answer, NoAnswerError):
-            total += answer["total"]
-            classes.update(answer.get("classes"))
-            where = {"node": member["id"], "address": member["address"]}
-            nowhere = {"node": None, "address": None, "keeper": member["id"]}  # for an actor that has no node yet
-            listed += [actor | (nowhere if actor.get("waits_for") else where) for actor in answer["actors"]]
+    for member, answer in answered(replies):
+        total += answer["total"]
+        classes.update(answer.get("classes"))
+        where = {"node": member["id"], "address": member["address"]}
+        nowhere = {"node": None, "address": None, "keeper": member["id"]}  # for an actor that has no node yet
+        listed += [actor | (nowhere if actor.get("waits_for") else where) for actor in answer["actors"]]
     listed.sort(key=lambda actor: (-SORTS[sort][1](actor) if sort else 0, actor["class"], actor["actor"]))
     del listed[limit:]
     if options.as_json:
@@ -101,7 +99,7 @@ def actors(
 async def _ask(inquiry: Inquiry, only: list[str], request: Answer) -> list[tuple[Answer, Answer | NoAnswerError]]:
     """Ask the members. Those of release 0.1 ignore the filters, so their full lists are filtered here."""
     replies = await inquiry.everywhere("actors", only, **request)
-    old = [member["id"] for member, answer in replies if isinstance(answer, dict) and "classes" not in answer]
+    old = [member["id"] for member, answer in answered(replies) if "classes" not in answer]
     if "count" not in request or not old:
         return replies
     replies = [reply for reply in replies if reply[0]["id"] not in old]

@@ -31,7 +31,7 @@ def drain(options: QueryOptions, wanted: str, wait: float) -> None:
 
     async def tell() -> Answer:
         inquiry = options.inquiry()
-        member = await find_member(inquiry, wanted)
+        member = await inquiry.member(wanted)
         await inquiry.ask(member["address"], "leave", node=member["id"], by=operator())
         return member | {"gone": await _gone(inquiry, member, wait)}
 
@@ -72,7 +72,7 @@ def dissolve(options: QueryOptions, wanted: str, yes: bool) -> None:
     NODE is a node id, a unique prefix of an id, or an address.
     """
     inquiry = options.inquiry()
-    member = run(find_member(inquiry, wanted))
+    member = run(inquiry.member(wanted))
     if not yes:
         click.confirm(
             f"Node {member['id']} ({member['address']}) will forget its view and act without the missing members. "
@@ -85,17 +85,3 @@ def dissolve(options: QueryOptions, wanted: str, yes: bool) -> None:
         print_json({"node": member["id"], "address": member["address"]})
     else:
         print_line(f"node {member['id']} ({member['address']}) starts over; `ringcast status` shows the result")
-
-
-async def find_member(inquiry: Inquiry, wanted: str) -> Answer:
-    """Return the member with the given address or id prefix.
-
-    Raises:
-        NoAnswerError: If no member matches, or several do.
-    """
-    members = await inquiry.members()
-    fitting = [one for one in members.values() if one["address"] == wanted or one["id"].startswith(wanted)]
-    if len(fitting) == 1:
-        return fitting[0]
-    known = ", ".join(f"{one['id']} ({one['address']})" for one in fitting or members.values())
-    raise NoAnswerError(f"{'no' if not fitting else 'more than one'} member matches {wanted!r}; members: {known}")

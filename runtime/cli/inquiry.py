@@ -32,41 +32,8 @@ MAX_ANSWER = 64 << 20
 Answer = dict[str, Any]
 
 
-async def ask(
-    trust: Trust, address: str, limit: float, request: Mapping[str, Any], expected: str | None = None
-) -> Answer:
-    """Send a request to one node and return its answer.
-
-    Args:
-        trust: The command's certificate and trusted CAs.
-        address: ``"host:port"``.
-        limit: Timeout in seconds for the whole exchange.
-        request: See `node.control`.
-        expected: The id of the node that must answer; None for any node of the cluster.
-
-    Raises:
-        NoAnswerError: If the peer is unreachable, times out, is not a node, or refuses the request.
-    """
-    try:
-        async with answer_within(limit, trust, address, expected):
-            answer = await exchange(trust, address, request, expected)
-    except asyncio.IncompleteReadError:
-        raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
-    except HandshakeRefused as error:
-        raise NoAnswerError(str(error)) from None
-    except (ssl.SSLError, ConnectionAbortedError) as error:
-        raise NoAnswerError(explained(error)) from None
-    except OSError as error:
-        raise NoAnswerError(f"cannot be reached ({error.strerror or error})") from None
-    except ValueError as error:
-        raise NoAnswerError(f"sent a reply that is not valid for a ringcast node ({error})") from None
-    if "error" in answer:
-        raise RefusedError(str(answer["error"]))
-    return answer
-
-
 async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expected: str | None = None) -> Answer:
-    """Send a request like `ask`, but without a timeout and without translating errors.
+    """Send a request like `Inquiry.ask`, but without a timeout and without translating errors.
 
     Raises:
         OSError: If the node is unreachable, or the handshake fails.
@@ -89,6 +56,11 @@ async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expec
             await writer.wait_closed()
 
 
+def answered(replies: Iterable[tuple[Answer, Answer | NoAnswerError]]) -> list[tuple[Answer, Answer]]:
+    """Return the members that have answered, each with its answer."""
+    return [(member, answer) for member, answer in replies if not isinstance(answer, NoAnswerError)]
+
+
 def unanswered(replies: Iterable[tuple[Mapping[str, Any], object]]) -> list[Answer]:
     """Describe the members whose reply is an error."""
     return [
@@ -108,9 +80,34 @@ class Inquiry:
         self._limit = limit
         self._roster: list[MemberRow] = []
 
-    async def ask(self, address: str, what: str, **details: object) -> Answer:
-        """Send a request to one node; see the `ask` function."""
-        return await ask(self._trust, address, self._limit, {"what": what, **details})
+    async def ask(self, address: str, what: str, expected: str | None = None, /, **details: object) -> Answer:
+        """Send a request to one node and return its answer.
+
+        Args:
+            address: ``"host:port"``.
+            what: The kind of request; see `node.control`.
+            expected: The id of the node that must answer; None for any node of the cluster.
+            details: The other fields of the request.
+
+        Raises:
+            NoAnswerError: If the peer is unreachable, times out, is not a node, or refuses the request.
+        """
+        try:
+            async with answer_within(self._limit, self._trust, address, expected):
+                answer = await exchange(self._trust, address, {"what": what, **details}, expected)
+        except asyncio.IncompleteReadError:
+            raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
+        except HandshakeRefused as error:
+            raise NoAnswerError(str(error)) from None
+        except (ssl.SSLError, ConnectionAbortedError) as error:
+            raise NoAnswerError(explained(error)) from None
+        except OSError as error:
+            raise NoAnswerError(f"cannot be reached ({error.strerror or error})") from None
+        except ValueError as error:
+            raise NoAnswerError(f"sent a reply that is not valid for a ringcast node ({error})") from None
+        if "error" in answer:
+            raise RefusedError(str(answer["error"]))
+        return answer
 
     async def first(self) -> Answer:
         """Return the status of the first node that answers.
@@ -132,6 +129,19 @@ class Inquiry:
                 members.setdefault(member["id"], member)
         return members
 
+    async def member(self, wanted: str) -> Answer:
+        """Return the member with the given address or id prefix.
+
+        Raises:
+            NoAnswerError: If no member matches, or several do.
+        """
+        members = await self.members()
+        fitting = [one for one in members.values() if one["address"] == wanted or one["id"].startswith(wanted)]
+        if len(fitting) == 1:
+            return fitting[0]
+        known = ", ".join(f"{one['id']} ({one['address']})" for one in fitting or members.values())
+        raise NoAnswerError(f"{'no' if not fitting else 'more than one'} member matches {wanted!r}; members: {known}")
+
     async def roster(self) -> list[MemberRow]:
         """See `Cluster.roster`. Later calls ask the known members, so a watcher outlives the node it started from."""
         statuses = await self._statuses(self._roster[:1]) or await self._statuses(self._roster[1:])
@@ -141,9 +151,9 @@ class Inquiry:
         self._roster = sorted(members.values(), key=lambda member: member["id"] not in answering)
         return self._roster
 
-    async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Answer:
+    async def request(self, member: Mapping[str, Any], what: str, details: Mapping[str, Any]) -> Answer:
         """See `Cluster.request`."""
-        return await ask(self._trust, member["address"], self._limit, {"what": what, **details}, member["id"])
+        return await self.ask(member["address"], what, member["id"], **details)
 
     async def _statuses(self, members: list[MemberRow]) -> list[Answer]:
         answers = await asyncio.gather(*(self.request(one, "status", {}) for one in members), return_exceptions=True)
@@ -157,12 +167,10 @@ class Inquiry:
         Raises:
             NoAnswerError: If no node provides the member list.
         """
-        members = {node: member for node, member in (await self.members()).items() if node in only or not only}
-        request = {"what": what, **details}
-        asked = (ask(self._trust, who["address"], self._limit, request, who["id"]) for who in members.values())
-        answers = await asyncio.gather(*asked, return_exceptions=True)
+        members = [member for member in (await self.members()).values() if member["id"] in only or not only]
+        answers = await asyncio.gather(*(self.request(one, what, details) for one in members), return_exceptions=True)
         replies: list[tuple[Answer, Answer | NoAnswerError]] = []
-        for member, answer in zip(members.values(), answers, strict=True):
+        for member, answer in zip(members, answers, strict=True):
             if not isinstance(answer, dict | NoAnswerError):
                 raise answer
             replies.append((member, answer))

@@ -16,7 +16,6 @@ from ..reports.cluster import ask_all
 from ..reports.planning import TURNS_LEAST, Observed, Plan, make_plan
 from ..reports.shapes import Report
 from ..reports.wording import counted, percent
-from .drain import find_member
 from .inquiry import Inquiry, NoAnswerError
 from .options import Number, QueryOptions, print_json, query_options, run
 from .tables import Figure, print_sentence, show
@@ -52,7 +51,7 @@ def plan(
     there were too few messages to plan by.
     """
     inquiry = options.inquiry()
-    removed = {run(find_member(inquiry, wanted))["id"] for wanted in remove}
+    removed = {run(inquiry.member(wanted))["id"] for wanted in remove}
     added = {_node_id(options, folder): folder for folder in add_dir}
     observed = run(_observe(inquiry, seconds))
     for member, _ in observed:

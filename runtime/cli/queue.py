@@ -12,7 +12,7 @@ import click
 from ...actors.shared import checked_name
 from ...security.audit import operator
 from ..reports.wording import counted
-from .inquiry import Answer, NoAnswerError, unanswered
+from .inquiry import Answer, answered, unanswered
 from .options import QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line, print_unanswered, show
 
@@ -76,12 +76,7 @@ def list_queues(options: QueryOptions) -> None:
     Exits with code 1 if a node does not answer, because its queues are then missing.
     """
     replies = run(options.inquiry().everywhere("queues"))
-    rows = [
-        row | {"node": member["id"]}
-        for member, answer in replies
-        if not isinstance(answer, NoAnswerError)
-        for row in answer["queues"]
-    ]
+    rows = [row | {"node": member["id"]} for member, answer in answered(replies) for row in answer["queues"]]
     rows.sort(key=lambda row: (row["name"], not row["durable"]))
     silent = unanswered(replies)
     if options.as_json:

@@ -77,14 +77,10 @@ def behind(secret: Secret, replies: Iterable[tuple[Mapping[str, Any], Answer | N
 
     Args:
         secret: The current content of the secret file.
-        told: Each member with its answer to ``status``.
+        replies: Each member with its answer to ``status``.
     """
-    found: list[Behind] = []
-    for member, answer in replies:
-        reason = _reason(secret, answer)
-        if reason is not None:
-            found.append(Behind(member["id"], member["address"], reason))
-    return found
+    reasons = ((member, _reason(secret, answer)) for member, answer in replies)
+    return [Behind(member["id"], member["address"], reason) for member, reason in reasons if reason is not None]
 
 
 def _reason(secret: Secret, answer: Answer | NoAnswerError) -> str | None:

@@ -11,7 +11,7 @@ import click
 
 from ...security.audit import operator
 from ..logs.printable import on_one_line
-from .inquiry import Answer, ask, unanswered
+from .inquiry import Answer, answered, unanswered
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .tables import print_line
@@ -140,7 +140,7 @@ def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool
 def _ask_all(options: QueryOptions, what: str, **details: object) -> tuple[list[Answer], list[Answer]]:
     """Return the members' answers, and the members that gave none."""
     replies = run(options.inquiry().everywhere(what, by=operator(), **details))
-    return [answer for _, answer in replies if isinstance(answer, dict)], unanswered(replies)
+    return [answer for _, answer in answered(replies)], unanswered(replies)
 
 
 def _print_silent(silent: list[Answer]) -> None:
@@ -165,7 +165,7 @@ def _print_items(found: Answer) -> None:
 
 def _ask_owner(options: QueryOptions, what: str, wanted: str, key: str, kind: str | None) -> Answer:
     kind = checked_kind(kind, key)
-    place = run(options.inquiry().locate(wanted, kind, key))
-    request = {"what": what, "class": place["class"], "kind": kind, "key": key, "by": operator()}
-    answer = run(ask(options.trust(), place["address"], options.timeout, request, place["id"]))
+    inquiry = options.inquiry()
+    place = run(inquiry.locate(wanted, kind, key))
+    answer = run(inquiry.request(place, what, {"class": place["class"], "kind": kind, "key": key, "by": operator()}))
     return {"actor": place["actor"], "class": place["class"], "node": place["id"]} | answer

@@ -13,7 +13,7 @@ from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.rates import Load
 from ..reports.shapes import MemberRow, Report
-from .inquiry import Answer, Inquiry, NoAnswerError
+from .inquiry import Answer, Inquiry, NoAnswerError, answered
 from .options import QueryOptions, print_json, query_options, run
 from .tables import print_line, print_sentence, show
 
@@ -60,7 +60,7 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     answers: list[tuple[MemberRow, Load | NoAnswerError]] = []
     answers += [(member, answer) for member, answer in members if isinstance(answer, NoAnswerError)]
     answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]
-    ready = {member["id"] for member, answer in replies if isinstance(answer, dict) and answer["ready"]}
+    ready = {member["id"] for member, answer in answered(replies) if answer["ready"]}
     findings = attention.of_cluster(answers, agreed) + _mixed_protocols(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
     shown = attention.ranked(findings)
@@ -69,9 +69,8 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
 
 def _mixed_protocols(replies: Replies) -> list[attention.Attention]:
     starts: dict[int, list[float]] = {}
-    for member, answer in replies:
-        if isinstance(answer, dict):
-            starts.setdefault(max(answer["versions"]["protocol"]), []).append(member["started_ms"] / 1000)
+    for member, answer in answered(replies):
+        starts.setdefault(max(answer["versions"]["protocol"]), []).append(member["started_ms"] / 1000)
     lasting = [str(protocol) for protocol, times in sorted(starts.items()) if time.time() - min(times) > UPGRADE_TIME]
     what = f"Protocol versions {' and '.join(lasting)} have been in use together for more than an hour"
     return [attention.finding("protocols", what, "Finish the upgrade, or roll it back.")] if lasting[1:] else []

@@ -6,9 +6,9 @@ import sys
 
 import click
 
-from .inquiry import Answer, NoAnswerError
+from .inquiry import answered, unanswered
 from .options import QueryOptions, print_json, query_options, run
-from .tables import print_line, show
+from .tables import print_line, print_unanswered, show
 
 _UNKNOWN_REQUEST = "it asks for 'tasks'"
 """Part of the answer of a release without tasks."""
@@ -22,13 +22,9 @@ def tasks(options: QueryOptions) -> None:
     Shows one row for each function, state and node, with the age of its oldest task. Exits with code 1 if a member does
     not answer.
     """
-    groups: list[Answer] = []
-    silent: list[Answer] = []
-    for member, answer in run(options.inquiry().everywhere("tasks")):
-        if not isinstance(answer, NoAnswerError):
-            groups += [{**group, "node": member["id"]} for group in answer["tasks"]]
-        elif _UNKNOWN_REQUEST not in str(answer):
-            silent.append({"node": member["id"], "address": member["address"], "reason": str(answer)})
+    replies = run(options.inquiry().everywhere("tasks"))
+    groups = [group | {"node": member["id"]} for member, answer in answered(replies) for group in answer["tasks"]]
+    silent = [entry for entry in unanswered(replies) if _UNKNOWN_REQUEST not in entry["reason"]]
     groups.sort(key=lambda group: (group["function"], group["state"], group["node"]))
     if options.as_json:
         print_json({"tasks": groups, "silent": silent})
@@ -38,7 +34,6 @@ def tasks(options: QueryOptions) -> None:
             show((*columns, "age"), ([*map(group.get, columns), f"{group['age']:.1f} s"] for group in groups))
         elif not silent:
             print_line("no task is waiting or running")
-        for entry in silent:
-            print_line(f"{entry['node']} ({entry['address']}): {entry['reason']}", bad=True)
+        print_unanswered(silent)
     if silent:
         sys.exit(1)
