@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from dataclasses import asdict
 
 import click
 
@@ -49,22 +50,14 @@ def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: 
     """
     trust = options.trust()
     in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)
-    found = asyncio.run(
-        findings(
-            trust,
-            nodes,
-            _select_interfaces(in_use),
-            original_environment(),
-            seconds=seconds,
-            limit=options.timeout,
-        )
-    )
+    on, environment = _select_interfaces(in_use), original_environment()
+    found = asyncio.run(findings(trust, nodes, on, environment, seconds=seconds, limit=options.timeout))
+    counts = {level: sum(finding.level is level for finding in found) for level in Level}
     if options.as_json:
-        counts = {level.value: sum(finding.level is level for finding in found) for level in Level}
-        print_json({"counts": counts, "findings": [finding.shown() for finding in found]})
+        print_json({"counts": counts, "findings": [asdict(finding) for finding in found]})
     else:
-        _show(found)
-    if any(finding.level is Level.PROBLEM for finding in found):
+        _show(found, counts[Level.PROBLEM], counts[Level.WARNING])
+    if counts[Level.PROBLEM]:
         sys.exit(1)
 
 
@@ -77,12 +70,10 @@ def _select_interfaces(only: tuple[str, ...]) -> list[Interface]:
     return [interface for interface in known if not only or interface.address in only]
 
 
-def _show(found: list[Finding]) -> None:
+def _show(found: list[Finding], problems: int, warnings: int) -> None:
     for finding in found:
         bad = finding.level is Level.PROBLEM
         print_line(f"{_MARKS[finding.level]}{finding.about}: {finding.found}", bad=bad)
         if finding.todo:
             print_line(f"        -> {finding.todo}")
-    problems = sum(finding.level is Level.PROBLEM for finding in found)
-    warnings = sum(finding.level is Level.WARNING for finding in found)
     print_line(f"{problems} problem(s), {warnings} warning(s)", bad=problems > 0)

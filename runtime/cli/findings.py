@@ -12,7 +12,7 @@ import enum
 import math
 import platform
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 
 import ringcast
 from ringcast.errors import ConfigError
@@ -71,6 +71,8 @@ _PATHS = frozenset(
 )
 """Variables that take a path or URL, but may be set to a secret by mistake."""
 
+_Probed = tuple[Examined | ProbeFailure, Datagrams | str | None]
+
 
 class Level(enum.StrEnum):
     """The severity of a finding."""
@@ -95,10 +97,6 @@ class Finding:
     about: str
     found: str
     todo: str = ""
-
-    def shown(self) -> dict[str, str]:
-        """Return the finding as a dict for JSON output."""
-        return {name: str(value) for name, value in asdict(self).items()}
 
 
 async def findings(
@@ -127,11 +125,10 @@ async def findings(
     announced = await _listen(usable, seconds)
     found += about_announcements(announced, trust.tags, bool(usable))
     ours = [one.address for one in announced if one.tag in trust.tags]
-    examined = await _examine(trust, list(dict.fromkeys((*addresses, *ours))), limit)
+    examined = await _examine(trust, [*addresses, *ours], limit)
     for address, (what, datagrams) in examined.items():
         found += about_node(trust, address, what, datagrams)
-    nodes = {address: what for address, (what, _) in examined.items() if isinstance(what, Examined)}
-    found += about_views({address: what.status for address, what in nodes.items()})
+    found += about_views({at: what.status for at, (what, _) in examined.items() if isinstance(what, Examined)})
     if not examined:
         found.append(
             Finding(
@@ -155,24 +152,19 @@ async def _listen(usable: Sequence[str], seconds: float) -> list[Announced]:
     return list(heard)
 
 
-async def _examine(
-    trust: Trust, addresses: Sequence[str], limit: float
-) -> dict[str, tuple[Examined | ProbeFailure, Datagrams | str | None]]:
+async def _examine(trust: Trust, addresses: Sequence[str], limit: float) -> dict[str, _Probed]:
     """Examine the addresses, then every other member that the examined nodes report."""
-    seen: dict[str, tuple[Examined | ProbeFailure, Datagrams | str | None]] = {}
-    while new := [address for address in addresses if address not in seen]:
+    seen: dict[str, _Probed] = {}
+    while new := [address for address in dict.fromkeys(addresses) if address not in seen]:
         each = await asyncio.gather(*(_examine_one(trust, address, limit) for address in new))
         seen.update(zip(new, each, strict=True))
         known = [what.status for what, _ in each if isinstance(what, Examined)]
         ids = {what.status["id"] for what, _ in seen.values() if isinstance(what, Examined)}
         addresses = [member["address"] for status in known for member in status["members"] if member["id"] not in ids]
-        addresses = list(dict.fromkeys(addresses))
     return seen
 
 
-async def _examine_one(
-    trust: Trust, address: str, limit: float
-) -> tuple[Examined | ProbeFailure, Datagrams | str | None]:
+async def _examine_one(trust: Trust, address: str, limit: float) -> _Probed:
     what = await examine(trust, address, limit)
     if isinstance(what, ProbeFailure):
         return what, None

@@ -88,61 +88,46 @@ def _address_in_subnet_of(host: str) -> str | None:
     return None
 
 
-async def multicast_fails(address: str, limit: float = ECHO) -> str | None:
+async def multicast_fails(address: str) -> str | None:
     """Return why multicast DNS fails on an interface, or None if it works.
 
     Args:
         address: The interface's IPv4 address.
-        limit: Seconds to wait for the test query to loop back.
     """
     loop = asyncio.get_running_loop()
     question = _question(os.urandom(2))
-    with contextlib.ExitStack() as closing:
-        try:
-            listener = closing.enter_context(_listener(address))
-            sender = closing.enter_context(_sender(address))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(limit):
-                    for _ in range(_TRIES):
-                        sender.sendto(question, (GROUP, PORT))
-                        with contextlib.suppress(TimeoutError):
-                            async with asyncio.timeout(limit / _TRIES):
-                                while await loop.sock_recv(listener, 2048) != question:
-                                    pass
-                                return None
-        except OSError as error:
-            return error.strerror or str(error)
+    try:
+        with socket.socket(type=socket.SOCK_DGRAM) as listener, socket.socket(type=socket.SOCK_DGRAM) as sender:
+            _join_group(listener, address)
+            _send_from(sender, address)
+            for _ in range(_TRIES):
+                sender.sendto(question, (GROUP, PORT))
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(ECHO / _TRIES):
+                        while await loop.sock_recv(listener, 2048) != question:
+                            pass
+                        return None
+    except OSError as error:
+        return error.strerror or str(error)
     return f"a test query sent to {GROUP} did not come back"
 
 
-def _listener(address: str) -> socket.socket:
-    """Return a socket that joins the group on one interface and shares the port with other processes."""
-    listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    try:
-        listener.setblocking(False)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if hasattr(socket, "SO_REUSEPORT"):
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        listener.bind(("", PORT))
-        group = struct.pack("4s4s", socket.inet_aton(GROUP), socket.inet_aton(address))
-        listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
-    except OSError:
-        listener.close()
-        raise
-    return listener
+def _join_group(listener: socket.socket, address: str) -> None:
+    """Make a socket join the group on one interface, and share the port with other processes."""
+    listener.setblocking(False)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if hasattr(socket, "SO_REUSEPORT"):
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    listener.bind(("", PORT))
+    group = struct.pack("4s4s", socket.inet_aton(GROUP), socket.inet_aton(address))
+    listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
 
 
-def _sender(address: str) -> socket.socket:
-    sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    try:
-        sender.setblocking(False)
-        sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-        sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
-        sender.bind((address, 0))
-    except OSError:
-        sender.close()
-        raise
-    return sender
+def _send_from(sender: socket.socket, address: str) -> None:
+    sender.setblocking(False)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
+    sender.bind((address, 0))
 
 
 def _question(number: bytes) -> bytes:

@@ -22,7 +22,7 @@ from ...discovery.transport.knock import TOKEN_BYTES, knock, knocker, token_in
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of
 from ...security.channels import ALPN, CONTROL
-from ...security.identity import Identity, identity_of
+from ...security.identity import identity_of
 from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from .inquiry import Answer, exchange
@@ -34,7 +34,6 @@ KNOCKS = 3
 ROUNDS = 3
 _DATAGRAM_TIMEOUT = 0.3
 """Seconds for datagrams to arrive."""
-_SILENT_OPEN = "the port is open but does not answer: the node hangs, or it is another program"
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +131,9 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
             return ProbeFailure(explained(error), f"{clocks}; reissue the credential if it has expired")
         case ssl.SSLCertVerificationError():
             return ProbeFailure(
-                f"{explained(error)}{await _claimed_identity(trust, address, limit)}", _other_secret(trust)
+                f"{explained(error)}{await _claimed_identity(address, limit)}",
+                f"give both the same secret: copy the file to the other machine. Here {', '.join(trust.accepted)} "
+                "is accepted; `ringcast secret show` lists the keys there",
             )
         case ssl.SSLError() if "EXPIRED" in str(error):
             return ProbeFailure(explained(error), f"{clocks}; reissue the credential if it has expired")
@@ -149,7 +150,8 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
             )
         case TimeoutError():
             return ProbeFailure(
-                _SILENT_OPEN, "check which program uses the port; `ringcast up` says which port is the node's"
+                "the port is open but does not answer: the node hangs, or it is another program",
+                "check which program uses the port; `ringcast up` says which port is the node's",
             )
         case _:
             what = explained(error) if isinstance(error, OSError) else "its reply is not valid for a ringcast node"
@@ -159,14 +161,7 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
             )
 
 
-def _other_secret(trust: Trust) -> str:
-    return (
-        f"give both the same secret: copy the file to the other machine. Here {', '.join(trust.accepted)} "
-        "is accepted; `ringcast secret show` lists the keys there"
-    )
-
-
-async def _claimed_identity(trust: Trust, address: str, limit: float) -> str:
+async def _claimed_identity(address: str, limit: float) -> str:
     """Describe the identity in the peer's certificate. The identity is not verified and is for display only."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -180,11 +175,7 @@ async def _claimed_identity(trust: Trust, address: str, limit: float) -> str:
         who = identity_of(der or b"")
     except (OSError, TimeoutError, HandshakeRefused):
         return ""
-    return f"; it says that it is {who}{_signed(who)}"
-
-
-def _signed(who: Identity) -> str:
-    return "" if who.signed_by is None else f", signed by key {who.signed_by}"
+    return f"; it says that it is {who}" + ("" if who.signed_by is None else f", signed by key {who.signed_by}")
 
 
 async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float) -> Datagrams:

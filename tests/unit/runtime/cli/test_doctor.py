@@ -2,6 +2,7 @@
 
 import platform
 import re
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -215,4 +216,4 @@ def test_local_secret_findings() -> None:
     assert ids in named.found
     assert ids in own.found
     assert "`ringcast secret new FILE`" in own.todo
-    assert Finding(Level.OK, "a", "b").shown() == {"level": "ok", "about": "a", "found": "b", "todo": ""}
+    assert asdict(Finding(Level.OK, "a", "b")) == {"level": "ok", "about": "a", "found": "b", "todo": ""}
