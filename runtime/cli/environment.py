@@ -18,8 +18,6 @@ from ...security.secret import take_secret
 from ...security.variables import variable
 from ..logs.setup import set_up_logs
 
-__all__ = ["normalise_environment", "original_environment"]
-
 _ORIGINAL = "ringcast.environment"
 
 

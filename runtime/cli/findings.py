@@ -27,8 +27,6 @@ from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
 from .probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
 
-__all__ = ["Finding", "Level", "findings"]
-
 SKEW_WARNS = 1.0
 SKEW_FAILS = 3600.0
 """Maximum clock skew in seconds: certificates are backdated by one hour."""

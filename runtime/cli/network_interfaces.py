@@ -22,8 +22,6 @@ from ringcast.errors import ConfigError
 from ...discovery.address import ListenOn, split_address
 from ...discovery.sources.multicast import SERVICE_TYPE
 
-__all__ = ["ECHO", "Interface", "addresses_in_use", "interfaces", "multicast_fails"]
-
 GROUP = "224.0.0.251"
 PORT = 5353
 ECHO = 1.0

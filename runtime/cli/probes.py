@@ -27,8 +27,6 @@ from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from .inquiry import Answer, exchange
 
-__all__ = ["Datagrams", "Examined", "ProbeFailure", "examine", "try_datagrams"]
-
 KNOCKS = 3
 """Datagrams per round, because a single one may be lost."""
 ROUNDS = 3

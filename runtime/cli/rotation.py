@@ -27,8 +27,6 @@ from ...security.private import write_private
 from ...security.secret import Key, Secret, new_key
 from .inquiry import Answer, NoAnswerError
 
-__all__ = ["Behind", "Step", "behind", "changed", "newest", "next_step", "replace_secret"]
-
 
 class Step(enum.Enum):
     """A step of a key rotation."""

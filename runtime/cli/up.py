@@ -414,8 +414,7 @@ async def serve(
         on_end(lifeline, stop_requested.set)
     stopping = asyncio.create_task(stop_requested.wait())
     starting = asyncio.create_task(_start(node, supervisors))
-    ending: asyncio.Task[None] | None = None
-    notifying: asyncio.Task[None] | None = None
+    watching: list[asyncio.Task[object]] = [stopping]
     try:
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
@@ -425,7 +424,7 @@ async def serve(
             return True
         await starting
         ending = asyncio.create_task(_end_of(node))
-        notifying = asyncio.create_task(systemd.follow(node))
+        watching += [ending, asyncio.create_task(systemd.follow(node))]
         _print_ready(node, settings)
         if lifeline is not None:
             with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
@@ -435,9 +434,8 @@ async def serve(
         await node.leave()
         return stop_requested.is_set() or node.was_drained
     finally:
-        for task in (stopping, ending, notifying):
-            if task is not None:
-                task.cancel()
+        for task in watching:
+            task.cancel()
         if lifeline is not None:
             asyncio.get_running_loop().remove_reader(lifeline)
             lifeline.close()

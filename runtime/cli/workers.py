@@ -36,15 +36,13 @@ STEADY = 30.0
 class Workers:
     """Keeps `count` processes of one command running."""
 
-    def __init__(
-        self, command: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd | None = None
-    ) -> None:
+    def __init__(self, command: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd) -> None:
         """Take the command, which must accept a lifeline as its standard input, and its environment."""
         self._command = command
         self._count = count
         self._environment = environment
         self._processes: set[asyncio.subprocess.Process] = set()
-        self._systemd = systemd or Systemd({})
+        self._systemd = systemd
         self._serving: set[asyncio.Task[bool]] = set()
         self._stopping = asyncio.Event()
         self._never_ready = 0

@@ -15,8 +15,6 @@ from .printable import MARK, on_lines, on_one_line
 if TYPE_CHECKING:
     import structlog
 
-__all__ = ["print_traceback", "quote_for_console", "quote_for_json"]
-
 _MAX_DEPTH = 20
 """Maximum nesting depth of lists and dicts in JSON output; deeper values become strings."""
 
