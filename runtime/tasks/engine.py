@@ -72,7 +72,10 @@ class Engine:
 
     @contextlib.asynccontextmanager
     async def reserve(self, most: int | None) -> AsyncIterator[int]:
-        """See `TaskService.reserve`."""
+        """Take this node's slots, or at most `most` of them, away from tasks for the duration of a block.
+
+        The block begins when running tasks have freed them, and is given their number, which may be 0.
+        """
         slots = self.runner.slots
         count = min(slots.total.slots, most or slots.total.slots)
         self.roster.reserve(count)

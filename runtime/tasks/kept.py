@@ -4,31 +4,16 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Generator
-from typing import Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ringcast.errors import NOT_SENT, NodeStopped
 
+if TYPE_CHECKING:
+    from .service import TaskService
+
 T_co = TypeVar("T_co", covariant=True)
 
-
-class Fetcher(Protocol):
-    """A node's access to kept values."""
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the node runs on the caller's event loop."""
-        ...
-
-    def closeness(self, node: str) -> int:
-        """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""
-        ...
-
-    async def fetch(self, handle: str) -> Any:
-        """Return a copy of a kept value."""
-        ...
-
-
-fetchers: weakref.WeakKeyDictionary[Fetcher, None] = weakref.WeakKeyDictionary()
+fetchers: weakref.WeakKeyDictionary[TaskService, None] = weakref.WeakKeyDictionary()
 """The nodes of this process. A handle that arrives in a message is bound to none, and looks one up here."""
 
 

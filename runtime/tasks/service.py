@@ -59,7 +59,7 @@ class TaskService:
         return host.ended is None and host.kinds.view is not None and host.loop is asyncio._get_running_loop()
 
     def closeness(self, node: str) -> int:
-        """See `Fetcher`."""
+        """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""
         can_fetch = node in self._host.kinds.members and self._hello.allows_pickle and not self._trust.is_limited
         return 2 if node == self._host.node_id else int(can_fetch)
 
@@ -86,13 +86,6 @@ class TaskService:
         """Return a copy of a kept value."""
         return await self._started().fetch(handle)
 
-    def reserve(self, most: int | None = None) -> AbstractAsyncContextManager[int]:
-        """Take this node's slots, or at most `most` of them, away from tasks for the duration of a block.
-
-        The block begins when running tasks have freed them, and is given their number, which may be 0.
-        """
-        return self._started().reserve(_checked_slots(most))
-
     def make_up(self, slots: int) -> None:
         """See `Roster.make_up`."""
         if not self._trust.is_limited:
@@ -100,7 +93,10 @@ class TaskService:
 
     def dask_cluster(self, certificate: str, key: str, slots: int | None) -> AbstractAsyncContextManager[str]:
         """See `ringcast.dask.cluster`. All of Dask's connections use this self-signed certificate (PEM)."""
-        return self._started().dask.cluster(certificate, key, _checked_slots(slots))
+        engine = self._started()
+        if slots is not None and (type(slots) is not int or slots < 1):
+            raise ConfigError(f"slots={slots!r}: it takes a whole number of cores, at least 1, or None for all")
+        return engine.dask.cluster(certificate, key, slots)
 
     def snapshot(self) -> list[dict[str, Any]]:
         """Return the tasks that wait or run on this node, in groups. The cost does not grow with the waiting tasks.
@@ -157,9 +153,3 @@ class TaskService:
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
         return node in self._host.kinds.members and self._started().channels.receive(node, session, offset, piece)
-
-
-def _checked_slots(most: int | None) -> int | None:
-    if most is not None and (type(most) is not int or most < 1):
-        raise ConfigError(f"slots={most!r}: it takes a whole number of cores, at least 1, or None for all")
-    return most

@@ -49,10 +49,6 @@ class Transfers:
         """Keep a result until `node` releases it or is lost."""
         self._depends_on[handle] = node
 
-    def release(self, handle: str) -> None:
-        """Remove a value on all nodes."""
-        self._channels.send(holder_of(handle), "free", handle)
-
     def remove(self, handle: str, why: str = _RELEASED) -> None:
         """Remove this node's file of a value, and the copies that were made of it."""
         self._files.remove(handle)
@@ -110,9 +106,10 @@ class Transfers:
         self._is_stopped = True
 
     def _collected(self, handle: str) -> None:
+        """Remove a value on all nodes."""
         if not self._is_stopped:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._host.loop.call_soon_threadsafe(self.release, handle)
+                self._host.loop.call_soon_threadsafe(self._channels.send, holder_of(handle), "free", handle)
 
     def _on_want(self, node: str, handle: str) -> None:
         if self._files.has(handle):

@@ -144,7 +144,7 @@ async def test_retries_timeouts_and_needs() -> None:
         for function in (nap, wait, work.wait_twice):
             with pytest.raises(CallTimeout):
                 await node.tasks(timeout=1).submit(function, 5)
-        async with node._parts.tasks.reserve(1) as reserved:
+        async with node._parts.tasks._started().reserve(1) as reserved:
             assert (reserved, await seconds_of(node.map(nap, [1, 1]))) == (1, 2)
         assert await seconds_of(node.map(nap, [1] * 22, progress="naps")) == 11
 
