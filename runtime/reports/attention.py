@@ -49,7 +49,7 @@ def of_cluster(
     findings = [] if agreed else [disagreement()]
     for member, answer in answers:
         if isinstance(answer, Load):
-            findings += of_node(member, answer.report)
+            findings += of_node(member["id"], member["address"], answer.report, is_leaving=member["leaving"])
         elif isinstance(answer, BlockedError):
             findings.append(blocked(answer))
         elif not isinstance(answer, RefusedError):
@@ -59,17 +59,9 @@ def of_cluster(
 
 def of_own_report(load: Load) -> list[Attention]:
     """Apply the rules that need only one node's report. A node that is leaving counts as not ready."""
-    report = load.report
-    member: MemberRow = {
-        "id": report["id"],
-        "incarnation": 0,
-        "address": report["address"],
-        "labels": {},
-        "hosts": [],
-        "leaving": False,
-        "started_ms": 0,
-    }
-    return of_cluster([(member, load)], agreed=True)
+    report, node = load.report, load.report["id"]
+    of_actors = (found for row in report["actors"] for found in of_actor(row, node, load))
+    return [*of_node(node, report["address"], report, is_leaving=False), *of_actors]
 
 
 def ranked(findings: Sequence[Attention]) -> list[Attention]:
@@ -106,12 +98,11 @@ def disagreement() -> Attention:
     return finding("disagree", "The nodes disagree about who is a member", detail, grave=True)
 
 
-def of_node(member: MemberRow, report: Report) -> Iterator[Attention]:
+def of_node(node: str, address: str, report: Report, *, is_leaving: bool) -> Iterator[Attention]:
     """Apply the rules about a node and its store."""
-    node, name = member["id"], _node(member)
-    if not report["ready"] and not member["leaving"]:
+    if not report["ready"] and not is_leaving:
         detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."
-        yield finding("not_ready", f"{name} is not ready", detail, node, grave=True)
+        yield finding("not_ready", f"Node {node} ({address}) is not ready", detail, node, grave=True)
     if (error := report["store"]["failing"]) is not None:
         detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
         yield finding("store", f"The store fails on node {node}: {clipped(error)}", detail, node, grave=True)

@@ -32,7 +32,7 @@ FIRST_SAMPLES = 0.15
 """Seconds to wait for a first measured turn, when messages wait and no duration is known."""
 
 
-def unknown(actor: str, why_there: str = "") -> ActorDetail:
+def unknown(actor: str) -> ActorDetail:
     """Return the description of an actor about which nothing is known yet."""
     return {
         "actor": actor,
@@ -40,7 +40,7 @@ def unknown(actor: str, why_there: str = "") -> ActorDetail:
         "node": None,
         "address": None,
         "placement": "nowhere",
-        "why_there": why_there,
+        "why_there": "",
         "partition": None,
         "since": None,
         "doing": [],

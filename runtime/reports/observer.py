@@ -33,10 +33,6 @@ class Observer:
         self._totals: deque[dict[str, float]] = deque(maxlen=HISTORY)
         self._looked = monotonic()
 
-    async def reports(self) -> list[tuple[MemberRow, Report | NoAnswerError]]:
-        """Return each member with its report, or the reason why there is none."""
-        return await ask_all(self._cluster, await self._cluster.roster(), Report, "report")
-
     async def overview(self) -> Overview:
         """Return the overview, which callers share and must not change. The first one has no rates yet.
 
@@ -50,7 +46,8 @@ class Observer:
         return await explain(self._cluster, name)
 
     async def _build(self) -> Overview:
-        answers, now = await self.reports(), monotonic()
+        answers = await ask_all(self._cluster, await self._cluster.roster(), Report, "report")
+        now = monotonic()
         if now - self._looked > RECENT:  # the nodes have stopped measuring meanwhile
             self._earlier.clear()
             self._totals.clear()

@@ -15,6 +15,7 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ringcast.errors import NodeStopped, Unreachable
@@ -109,7 +110,6 @@ class Reports:
         self.responses = Counter[int]()
         """The responses of the HTTP gateways on this node, by status."""
         self._reporter: Reporter | None = None
-        self._observer: Observer | None = None
         parts.system.verbs[VERB] = self.answer
 
     async def report(self) -> Report:
@@ -120,14 +120,12 @@ class Reports:
         """Answer one of `REQUESTS`."""
         return await self._loaded().answer(what, details)
 
-    @property
+    @cached_property
     def observer(self) -> Observer:
         """The cluster as seen from this node, over its links."""
-        if self._observer is None:
-            from .observer import Observer
+        from .observer import Observer
 
-            self._observer = Observer(self)
-        return self._observer
+        return Observer(self)
 
     def stop(self) -> None:
         """Stop measuring until the next request. A forked child must, because the meter's task does not run there."""
