@@ -10,7 +10,7 @@ from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
 from ...routing.streams import StreamReader
-from .invocation import Invocation, Items
+from .invocation import Invocation
 
 MAX_VALUES = 1 << 16
 """The gateway's own limit. The connected node applies its `client_max_values`, which a client is not told."""
@@ -48,7 +48,7 @@ class ClientBackend:
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
 
-    def stream(self, invocation: Invocation) -> Items:
+    def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""
         reader: StreamReader = self._method(invocation)(*invocation.args, **invocation.kwargs)
         reader._number = reader._router.open_stream(reader, *reader._call)  # which sets the limit

@@ -9,7 +9,7 @@ from typing import Any
 
 from starlette.types import Receive, Send
 
-from .invocation import Items
+from ...routing.streams import StreamReader
 from .problems import Problem
 
 RECHECK = 1.0
@@ -21,7 +21,7 @@ _HEADERS = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-sto
 
 
 async def send_events(
-    items: Items,
+    items: StreamReader,
     receive: Receive,
     send: Send,
     *,

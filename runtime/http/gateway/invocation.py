@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX
+from ...routing.streams import StreamReader
 from .endpoints import Endpoint
 from .problems import Problem
 
@@ -61,16 +62,6 @@ class Invocation:
                 self.timeout = min(float(value), TIMEOUT_MAX)
 
 
-class Items(Protocol):
-    """An open stream."""
-
-    async def __anext__(self) -> Any:
-        """Return the next item."""
-
-    async def aclose(self) -> None:
-        """Close the stream."""
-
-
 class Backend(Protocol):
     """Sends invocations to the cluster."""
 
@@ -95,6 +86,6 @@ class Backend(Protocol):
     async def call(self, invocation: Invocation) -> Any:
         """Return the reply to an ask, or None once a tell has been accepted."""
 
-    def stream(self, invocation: Invocation) -> Items:
+    def stream(self, invocation: Invocation) -> StreamReader:
         """Open a streamed reply."""
         ...

@@ -28,7 +28,7 @@ from ...links.sealed_calls import HTTP_SIGNER, PASSING, packed_caller
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
 from .bodies import too_many_values
-from .invocation import Invocation, Items
+from .invocation import Invocation
 from .user_call import UserCall
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class NodeBackend:
         call.add_done_callback(partial(_record_loss, parts))
         return None
 
-    def stream(self, invocation: Invocation) -> Items:
+    def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""
         parts = self._parts()
         ref = parts.host.kinds.ref(invocation.cls, invocation.key)
