@@ -159,26 +159,14 @@ class Up:
 
     def arguments(self) -> list[str]:
         """Return command-line arguments that reproduce these options."""
-        given = {
-            "--cluster": self.cluster,
-            "--listen": self.listen,
-            "--advertise": self.advertise,
-            "--secret": self.secret,
-            "--tls-ca": self.tls_ca,
-            "--tls-cert": self.tls_cert,
-            "--tls-key": self.tls_key,
-            "--dns": self.dns,
-            "--http": self.http,
-            "--http-token": self.http_token,
-            "--node": self.application,
-        }
-        options = [f"{name}={value}" for name, value in given.items() if value is not None]
-        options += [f"--seed={seed}" for seed in self.seeds]
-        options += [f"--label={label}" for label in self.labels]
-        options += [f"--supervise={supervisor}" for supervisor in self.supervise]
-        options += [f"--config={setting}" for setting in self.config]
-        options += ["--alone"] * self.alone + ["--json"] * self.as_json
-        return [*options, "--", *self.modules]
+        words: list[str] = []
+        for option in (one for one in up.params if isinstance(one, click.Option)):
+            value = getattr(self, option.name or "", None)  # --workers and --lifeline are not among these
+            if option.is_flag:
+                words += [option.opts[-1]] if value else []
+            elif value is not None:
+                words += [f"{option.opts[-1]}={one}" for one in (value if option.multiple else [value])]
+        return [*words, "--", *self.modules]
 
 
 def _listen(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
